@@ -9,13 +9,9 @@ import (
 	"io/fs"
 	"net/http"
 	"os"
-	"strconv"
 	"strings"
 	"testing"
 
-	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/wire"
-	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
@@ -136,30 +132,6 @@ func TestForeignPages(t *testing.T) {
 		}
 		if code, _ := ask(t, s, host); code != http.StatusOK {
 			t.Errorf("a program that asked for %s got %d", host, code)
-		}
-	}
-}
-
-// incidentalQueries is a backend that answers each query with whether the query is incidental.
-type incidentalQueries struct{ fake }
-
-func (*incidentalQueries) Invoke(ctx context.Context, op *handles.Operation) error {
-	if page, ok := op.Reply.(*quernv1.KeyServiceFindResponse); ok {
-		page.Next = strconv.FormatBool(callinfo.IsIncidental(ctx))
-	}
-	return nil
-}
-
-func TestOnlyTheConsolesQueriesAreIncidental(t *testing.T) {
-	t.Parallel()
-	s := start(t, new(incidentalQueries))
-	if script := get(t, s, "/console/api.js").body; !bytes.Contains(bytes.ToLower(script), []byte(wire.HeaderIncidental)) {
-		t.Error("the console does not mark its queries")
-	}
-	for want, headers := range map[string][]string{"false": nil, "true": {wire.HeaderIncidental, "1"}} {
-		r := post(t, s, quernv1.KeyService_Find_FullMethodName, `{"kind":"Order"}`, headers...)
-		if !strings.Contains(r.body, `"next":"`+want) {
-			t.Errorf("with the headers %q, the reply is %s", headers, r.body)
 		}
 	}
 }

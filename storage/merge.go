@@ -6,7 +6,7 @@ import (
 )
 
 // Merger is an [Isolator] that can keep the keys of all shards in one order, so that a short range of all shards takes one
-// search.
+// search. The store's options or its schema decide which prefixes have an order. A read never adds one.
 type Merger interface {
 	// Merge passes the keys of one range after another to found, ordered by key and then by shard. If found returns
 	// false, Merge continues with the next range. The key and the value are valid only during that call.
@@ -32,8 +32,6 @@ type Merge struct {
 	// Gathers, if not nil, is a key that the caller will pass to [Gatherer.Gather] in the same snapshot. A distant store
 	// fetches it in the same round trip.
 	Gathers []byte
-	// Build asks the store to build the order in the background, if it lacks it. That makes later writes of such keys dearer.
-	Build bool
 }
 
 // Run calls [Merger.Merge]. It returns errors.ErrUnsupported if r is not a Merger.

@@ -7,14 +7,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strconv"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/quern-io/quern/bench/peers/figures"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 const (
@@ -121,34 +119,12 @@ func (t *trial) purchaseGrains(c *client.Client, count int) pageReader {
 		_, err := makePurchase.Call(t.Context(), c, key, p)
 		return err
 	})
-	read := pageReader(func(ctx context.Context, until int64) ([]purchase, error) {
+	return func(ctx context.Context, until int64) ([]purchase, error) {
 		matches, _, err := purchasesByTime.Page(ctx, c, grains.Range[int64]{To: &until, Backward: true}, pageRows)
 		page := make([]purchase, len(matches))
 		for i, m := range matches {
 			page[i] = *m.State
 		}
 		return page, err
-	})
-	t.awaitOrder(c, func() error { return read.check(t.Context(), int64(count)) })
-	return read
-}
-
-// awaitOrder reads pages of pageRows rows until all nodes have an order across shards for them. Nothing may
-// have read another index.
-func (t *trial) awaitOrder(c *client.Client, readPage func() error) {
-	var before, now *quernv1.IndexActivity // the nodes update their counts only now and then
-	for deadline := time.Now().Add(startTimeout); time.Now().Before(deadline); time.Sleep(time.Second) {
-		t.inParallel(callers, callers, func(int) error { return readPage() })
-		activity, err := c.Activity(t.Context())
-		must(t, err)
-		before = now
-		for _, index := range activity.GetIndexes() {
-			now = index
-		}
-		pages := now.GetQueries() - before.GetQueries()
-		if pages >= callers && now.GetEntries()-before.GetEntries() <= pages*(pageRows+2) {
-			return
-		}
 	}
-	t.Fatalf("pages still search each shard after %v", startTimeout)
 }

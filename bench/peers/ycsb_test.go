@@ -47,8 +47,7 @@ const (
 // own, and never draws the key of a record that E has inserted.
 //
 // Both stores are loaded without the limit on memory, compacted or vacuumed, and restarted with empty caches. A quarter
-// of PostgreSQL's memory is for shared_buffers. The workloads then run one after another on the same data. E
-// waits until the node has built its order across shards.
+// of PostgreSQL's memory is for shared_buffers. The workloads then run one after another on the same data.
 func measureYCSB(t *trial) {
 	records := ycsbRecords / t.divisor
 	ours, theirs := t.limitMemory("node", ycsbMemory), t.limitMemory("postgres", ycsbMemory)
@@ -95,7 +94,6 @@ func measureYCSB(t *trial) {
 	t.compare(load(ycsbB), mix(read, 0.05, update)...)
 	t.compare(load(ycsbC), mix(read, 0, nil)...)
 	t.compare(load(ycsbF), mix(read, 0.5, readAndUpdate)...)
-	t.awaitOrder(states.to, func() error { return states.scan(ctx, keyOf(0), "", pageRows) })
 	scans := func(name string) figures.Load { return figures.Load{Table: "ycsb", Name: name, WarmUp: 2 * callers} }
 	t.compare(scans(ycsbE), mix(scan, 0.05, insert)...)
 	t.compare(scans(ycsbTaggedE), mix(scanTag, 0.05, insert)...)

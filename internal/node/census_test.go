@@ -1,8 +1,6 @@
 package node_test
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,14 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/testnode"
-	"github.com/quern-io/quern/storage"
-	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -151,38 +145,5 @@ func TestTheCensusReadsLittleAndReportsFailures(t *testing.T) {
 			t.Errorf("the metrics are %q, want %q", got, want)
 		}
 		store.OnScan(nil)
-	})
-}
-
-// orderlessStore counts the reads that ask for an order across shards, and builds none.
-type orderlessStore struct {
-	*embedded.Store
-
-	asked atomic.Int32
-}
-
-func (s *orderlessStore) Merge(_ context.Context, m storage.Merge, _ storage.MergeFunc) error {
-	if m.Build {
-		s.asked.Add(1)
-	}
-	return errors.ErrUnsupported
-}
-
-func TestTheCensusBuildsNoOrder(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		opened, err := embedded.Open(t.Context(), embedded.Options{FS: vfs.NewMem(), Dir: "/data", Shards: 4, CacheBytes: 1 << 20})
-		if err != nil {
-			t.Fatal(err)
-		}
-		store := &orderlessStore{Store: opened}
-		n := openAlone(t, node.Config{Kinds: countedKinds()}, node.Environment{Store: store})
-		for range 20 {
-			time.Sleep(15 * time.Second)
-			censusOf(n)
-		}
-		if asked := store.asked.Load(); asked > 0 {
-			t.Errorf("scrapes have asked for an order %d times", asked)
-		}
 	})
 }

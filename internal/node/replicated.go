@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/failure"
@@ -26,6 +27,7 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (_ sto
 	m.replica, err = replica.Open(ctx, replica.Config{
 		Node: n.cfg.Node, Cluster: n.cfg.Cluster, Zone: n.cfg.Zone, Features: n.env.Features,
 		Dir: n.cfg.DataDir, FS: n.env.FS, MinFreeBytes: n.cfg.MinFreeBytes, Filters: &n.filters, Adjust: n.env.Replica,
+		Orders:   actors.Orders(n.kinds),
 		Registry: m.authority, View: m.seen, BeforeCreate: canListen, BeforeOpen: m.refuseOldMembers, Found: m.found,
 		Addr:   func() string { return cmp.Or(n.advertised(), n.cfg.Listen) },
 		Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,

@@ -26,6 +26,7 @@ func target(t *testing.T, o embedded.Options, where func(tb testing.TB) (vfs.FS,
 			o := o
 			o.FS, o.Dir = where(tb)
 			o.Shards = storagetest.Shards
+			o.Orders = storagetest.Orders()
 			return func(tb testing.TB) storage.Store {
 				tb.Helper()
 				s, err := embedded.Open(tb.Context(), o)

@@ -25,10 +25,12 @@ import (
 
 const mergedShards = 4
 
-// mergedStore is a store whose keys with the prefix k are read in one order. Its build takes many pieces.
+// mergedStore is a store whose keys with the prefix k are read in one order. It begins without that order, whose build takes
+// many pieces.
 type mergedStore struct {
 	*wornStore
 
+	orders [][]byte
 	random *rand.Rand
 	shards map[string]uint32 // of the keys that the store must have
 }
@@ -51,7 +53,15 @@ func newMergedStore(t *testing.T) *mergedStore {
 }
 
 func (s *mergedStore) options(dir string) embedded.Options {
-	return embedded.Options{Dir: dir, FS: s.fs, Shards: mergedShards, TailBytes: 32 << 10, CacheBytes: 1 << 20, GrowBytes: -1, MinFreeBytes: -1}
+	return embedded.Options{Dir: dir, FS: s.fs, Shards: mergedShards, TailBytes: 32 << 10, CacheBytes: 1 << 20, GrowBytes: -1, MinFreeBytes: -1, Orders: s.orders}
+}
+
+// addOrder restarts the store with the order.
+func (s *mergedStore) addOrder() {
+	s.t.Helper()
+	s.stop()
+	s.orders = [][]byte{[]byte("k")}
+	s.open("/data")
 }
 
 func (s *mergedStore) open(dir string) {
@@ -81,9 +91,9 @@ func (s *mergedStore) change(n int) {
 }
 
 // merges reports whether the order is complete, and checks its keys if it is.
-func (s *mergedStore) merges(build bool) bool {
+func (s *mergedStore) merges() bool {
 	s.t.Helper()
-	m := storage.Merge{Prefix: []byte("k"), Ranges: []storage.KeyRange{{From: []byte("k"), To: []byte("l")}}, Limit: math.MaxInt, Build: build}
+	m := storage.Merge{Prefix: []byte("k"), Ranges: []storage.KeyRange{{From: []byte("k"), To: []byte("l")}}, Limit: math.MaxInt}
 	var got []string
 	err := s.Isolate(s.t.Context(), func(ctx context.Context) error {
 		return s.Merge(ctx, m, func(_ int, shard uint32, key, _ []byte) bool {
@@ -166,20 +176,20 @@ func TestOrderIsRightAfterEachEvent(t *testing.T) {
 		for stage, took := range map[string]time.Duration{"half built": 50 * time.Millisecond, "complete": time.Second} {
 			bubble.Subtest(t, name+" "+stage, func(t *testing.T) {
 				s := newMergedStore(t)
-				s.merges(true)
+				s.addOrder()
 				bubble.Pass(took)
 				s.change(100)
 				s.checkpoint()
 				s.change(100)
-				if s.merges(false) != (stage == "complete") {
+				if s.merges() != (stage == "complete") {
 					t.Fatal("the build is at another stage")
 				}
 				event(s)
-				s.merges(false)
+				s.merges()
 				s.change(100)
-				s.merges(name == "salvage") // which copies only the records
+				s.merges()
 				bubble.Pass(time.Second)
-				if !s.merges(false) {
+				if !s.merges() {
 					t.Error("the order is not complete")
 				}
 			})
@@ -191,7 +201,7 @@ func TestSalvageOfADamagedOrderLosesNothing(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newMergedStore, func(t *testing.T, s *mergedStore) {
 		s.fs.noCompactions.Store(true)
-		s.merges(true)
+		s.addOrder()
 		bubble.Pass(time.Second)
 		s.stop()
 		s.fs.noCompactions.Store(false)
@@ -199,9 +209,8 @@ func TestSalvageOfADamagedOrderLosesNothing(t *testing.T) {
 		if report := s.salvage(); strings.Count(report, "\n") != 1 || !strings.Contains(report, "damaged outside its records") {
 			t.Errorf("the salvage reports:\n%s", report)
 		}
-		s.merges(true)
 		bubble.Pass(time.Second)
-		if !s.merges(false) {
+		if !s.merges() {
 			t.Error("the order is not complete")
 		}
 	})
@@ -223,6 +232,7 @@ func TestABuildLeavesRoomForCommits(t *testing.T) {
 	bubble.Run(t, newMergedStore, func(t *testing.T, s *mergedStore) {
 		const reserve = 1 << 20
 		s.stop()
+		s.orders = [][]byte{[]byte("k")}
 		fs, o := &crampedFS{FS: s.fs}, s.options("/data")
 		fs.free.Store(reserve + 4<<10)
 		o.FS, o.MinFreeBytes = fs, reserve
@@ -231,16 +241,15 @@ func TestABuildLeavesRoomForCommits(t *testing.T) {
 		s.Store = opened
 		for _, stage := range []string{"start", "continue"} {
 			fs.free.Store(reserve + 4<<10)
-			s.merges(true)
 			bubble.Pass(time.Second)
-			if s.merges(true) {
+			if s.merges() {
 				t.Fatalf("a build can %s on a disk that is nearly full", stage)
 			}
 			fs.free.Store(1 << 40)
 			bubble.Pass(time.Minute - time.Second + 50*time.Millisecond)
 		}
 		bubble.Pass(time.Minute)
-		if !s.merges(false) {
+		if !s.merges() {
 			t.Error("the build has not continued")
 		}
 	})

@@ -70,6 +70,10 @@ type Options struct {
 	CacheBytes int64
 	// Filters, if not nil, lets that cache grow with the Bloom filters of a large store.
 	Filters *storage.Filters
+	// Orders has the prefixes that [Store.Merge] must serve, in addition to those of earlier openings. None may begin with
+	// another, and none may be empty or begin with 0xff. If the store has records with a new prefix, it sorts their keys in
+	// the background.
+	Orders [][]byte
 	// KeepLog keeps journal files for a reader of the log, also across restarts; see [Store.KeepLog].
 	KeepLog bool
 	// RetryMin and RetryMax bound the delay between attempts to recover. The defaults are 20 ms and

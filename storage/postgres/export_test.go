@@ -43,12 +43,34 @@ func Waiting(s *Store) int {
 	return len(s.lookups.waiting)
 }
 
-// FinishKeyIndex waits for the build of the index by key, if one is running, and lets the next one start at once.
-func FinishKeyIndex(s *Store) {
+// ReviewKeyIndex does what a review does about the index by key, without the delay after a failure, and waits for the end of a build.
+// The store must have been opened with [Unwatched].
+func ReviewKeyIndex(ctx context.Context, s *Store) error {
+	s.keyIndex.mu.Lock()
+	s.keyIndex.nextBuild = time.Time{}
+	s.keyIndex.mu.Unlock()
+	_, err := s.review(ctx, false)
+	s.tendKeyIndex(ctx)
 	s.keyIndex.builder.Wait()
+	return err
+}
+
+// ForgetMissingIndex makes the next merge look for the index by key.
+func ForgetMissingIndex(s *Store) {
 	s.keyIndex.mu.Lock()
 	defer s.keyIndex.mu.Unlock()
-	s.keyIndex.nextBuild = time.Time{}
+	s.keyIndex.missingAt = time.Time{}
+}
+
+// Unwatched returns options with which a store does not review its server by itself.
+func Unwatched(o Options) Options {
+	o.hooks.reviewEvery = time.Hour
+	return o
+}
+
+// KeyIndexStatement returns the statement that builds the index by key in the default schema.
+func KeyIndexStatement() string {
+	return (&Store{schema: defaultSchema}).expand(createKeyIndex("INDEX CONCURRENTLY", "states"))
 }
 
 // Warm makes a store have at least n connections.

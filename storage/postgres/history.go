@@ -198,6 +198,7 @@ func (s *Store) watch(ctx context.Context) {
 		if v.good() {
 			s.noteBeat(ctx, s.runOnce(ctx, s.checked(s.noteSynchronous)))
 			s.sweep(ctx)
+			s.tendKeyIndex(ctx)
 		} else if !logged {
 			s.options.Logger.ErrorContext(ctx, "cannot use the PostgreSQL server", slog.Any("err", s.objection(v)))
 		}

@@ -40,6 +40,9 @@ CREATE TRIGGER cool AFTER UPDATE OF epoch ON $shards FOR EACH ROW EXECUTE FUNCTI
 // firesTriggers is an SQL condition that holds if the session runs ordinary triggers.
 const firesTriggers = `current_setting('session_replication_role', true) IS DISTINCT FROM 'replica'`
 
+// published is an SQL condition that holds if the database uses logical replication, which does not replicate DDL.
+const published = `(EXISTS (SELECT FROM pg_publication) OR EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database()))`
+
 // hasTrigger is an SQL condition that holds if a raise moves hot records back.
 const hasTrigger = firesTriggers + ` AND EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass('$shards') AND tgname = 'cool' AND tgenabled = 'O')`
 
@@ -209,20 +212,26 @@ func (h *hotSet) divert(it *item, rows *hotRows, version int64, limit int) (cold
 }
 
 // mayHeat reports whether records may become hot, and creates their table when it is first needed. They may
-// not if the database uses logical replication, whose subscribers would lack the table.
+// not if the database uses logical replication, whose subscribers would lack the table. A build of the index by key would
+// block the creation, which therefore waits for its end.
 func (s *Store) mayHeat(ctx context.Context, conn *pgx.Conn) bool {
 	if s.options.cold {
 		return false
 	}
-	const query = `SELECT hot IS NOT NULL,
-	NOT EXISTS (SELECT FROM pg_publication) AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database())
+	const query = `SELECT hot IS NOT NULL, to_regclass('$states_by_key') IS NOT NULL,
+	NOT ` + published + `
 	AND CASE WHEN hot IS NULL THEN ` + firesTriggers + ` AND pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE')
+		AND pg_try_advisory_xact_lock_shared($3)
 	ELSE ` + hasTrigger + ` AND has_table_privilege(hot, 'INSERT') AND pg_stat_get_dead_tuples(hot) < $1 AND pg_relation_size(hot) < $2 END
 	FROM pg_class, to_regclass('$hot') hot WHERE oid = '$states'::regclass`
-	var exists, allowed bool
-	err := conn.QueryRow(ctx, s.expand(query), hotVersions, int64(hotTableBytes)).Scan(&exists, &allowed)
+	var exists, indexed, allowed bool
+	err := conn.QueryRow(ctx, s.expand(query), hotVersions, int64(hotTableBytes), s.advisory(keyIndexLock)).Scan(&exists, &indexed, &allowed)
 	if err == nil && allowed && !exists {
-		_ = s.addTables(ctx, conn, hotTable, "hot") // commits are only slower without it, and the next check tries again
+		statements := hotTable
+		if indexed {
+			statements += ";" + createKeyIndex("INDEX", "hot")
+		}
+		_ = s.addTables(ctx, conn, statements, "hot") // commits are only slower without it, and the next check tries again
 	}
 	return err == nil && allowed && exists
 }

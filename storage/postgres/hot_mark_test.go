@@ -210,7 +210,7 @@ func TestDumpLoadedOverHotTable(t *testing.T) {
 
 func TestHotTableOff(t *testing.T) {
 	t.Parallel()
-	const off = "&hot_table=off"
+	const off = "&hot_table=off&build_index=off"
 	f := newFarm(t, 2)
 	wantError(t, postgres.Options{URL: f.url(0) + "&hot_table=no"}.Check(), postgres.ErrURL, "must be on or off")
 	for i := range f.servers {
@@ -218,7 +218,7 @@ func TestHotTableOff(t *testing.T) {
 		f.oldSnapshot(t, s)
 		wantError(t, s.Add(t.Context(), "pg3", f.url(1)+off, allow), postgres.ErrChange, "--store")
 	}
-	if !f.is(t, 0, `to_regclass('SCHEMA.hot') IS NULL AND list NOT LIKE '%hot_table%' FROM SCHEMA.list`) {
+	if !f.is(t, 0, `to_regclass('SCHEMA.hot') IS NULL AND list NOT LIKE '%=off%' FROM SCHEMA.list`) {
 		t.Error("the table exists, or the list has a parameter that earlier releases reject")
 	}
 }

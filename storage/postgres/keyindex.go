@@ -15,13 +15,21 @@ import (
 
 // The primary key begins with the shard, so a range of all shards takes a search in each of them. The index by key has the
 // records that pages read in one order. The server maintains it, whichever release writes, and no result depends on it.
-// A store creates it when a reader first asks for that, so other programs do not pay for it.
+// It is created together with the tables. If the schema of an only server lacks it, a review starts a build.
 
 // indexedKeys is the predicate of the index. It selects index entries, markers and states, except for those of unindexedKinds.
 // The planner uses the index only for statements that repeat it. It must never change, unless the index gets a new name.
 const indexedKeys = `substr(key, 1, 1) IN ('i', 'j', 's') AND substr(key, 1, 9) <> '\x7307'::bytea || 'counter' AND ` +
 	`substr(key, 1, 5) <> '\x7303'::bytea || 'map' AND substr(key, 1, 6) <> '\x7304'::bytea || 'lock' AND ` +
 	`substr(key, 1, 10) <> '\x7308'::bytea || '$session'`
+
+// createKeyIndex returns the statement that gives a table its index by key. what is INDEX or INDEX CONCURRENTLY.
+func createKeyIndex(what, table string) string {
+	return `CREATE ` + what + ` ` + table + `_by_key ON $` + table + ` (key, shard) WHERE ` + indexedKeys
+}
+
+// keyIndexLock names the advisory lock of a build.
+const keyIndexLock = "index by key"
 
 // unindexedKinds has the prefixes of the states that indexedKeys excludes.
 var unindexedKinds = []string{"s\x07counter", "s\x03map", "s\x04lock", "s\x08$session"}
@@ -58,6 +66,7 @@ type keyIndex struct {
 	building  bool
 	nextBuild time.Time
 	delay     time.Duration // after the last failure
+	obstacle  string        // why the last review has started no build of a missing index
 }
 
 func (k *keyIndex) knownMissing() bool {
@@ -82,15 +91,46 @@ func (k *keyIndex) wait() {
 	}
 }
 
-// startKeyIndex starts a build, unless one is running or has just ended. It starts none during a long snapshot, for whose
-// end the build would have to wait.
-func (s *Store) startKeyIndex() {
+// tendKeyIndex starts a build if the index is not usable, and nothing speaks against it. Otherwise it logs the reason once.
+func (s *Store) tendKeyIndex(ctx context.Context) {
+	var usable, replicates bool
+	err := s.runOnce(ctx, s.checked(func(ctx context.Context, conn *pgx.Conn) error {
+		if err := conn.QueryRow(ctx, s.expand(`SELECT `+keyIndexUsable)).Scan(&usable); err != nil || usable {
+			return err
+		}
+		return conn.QueryRow(ctx, `SELECT `+published).Scan(&replicates)
+	}))
 	k := &s.keyIndex
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.building || time.Now().Before(k.nextBuild) || s.times.appending.Load() || s.quit.Err() != nil {
+	if k.building || s.quit.Err() != nil || (err != nil && !refused(err)) { // the next review reports an outage
 		return
 	}
+	var obstacle string
+	level := slog.LevelWarn
+	switch {
+	case usable:
+	case s.options.noBuild:
+		obstacle = "the URL has build_index=off"
+	case err != nil:
+		obstacle = fmt.Sprintf("the server does not tell whether the database uses logical replication (%v)", err)
+	case replicates:
+		obstacle = "the database uses logical replication, which DDL can break"
+	case s.times.blocking.Load():
+		obstacle = "the build must wait for a long transaction, or for the build of another node"
+		level = slog.LevelInfo
+	case !time.Now().Before(k.nextBuild):
+		s.startKeyIndex()
+	}
+	if obstacle != "" && obstacle != k.obstacle {
+		s.options.Logger.Log(ctx, level, "pages search each shard until the index states_by_key is created; see quern help postgres", slog.String("reason", obstacle))
+	}
+	k.obstacle = obstacle
+}
+
+// startKeyIndex starts a build. s.keyIndex.mu must be held.
+func (s *Store) startKeyIndex() {
+	k := &s.keyIndex
 	k.building = true
 	k.builder.Go(func() {
 		err := s.buildKeyIndex(s.quit)
@@ -106,7 +146,7 @@ func (s *Store) startKeyIndex() {
 			k.delay = 0
 			k.missingAt = time.Time{}
 		}
-		k.nextBuild = time.Now().Add(max(k.delay, keyIndexRecheck))
+		k.nextBuild = time.Now().Add(k.delay)
 	})
 }
 
@@ -136,7 +176,7 @@ func (s *Store) buildKeyIndex(ctx context.Context) error {
 		return err
 	}
 	var alone bool
-	if err := conn.QueryRow(ctx, `SELECT pg_try_advisory_lock($1)`, s.advisory("index by key")).Scan(&alone); err != nil || !alone {
+	if err := conn.QueryRow(ctx, `SELECT pg_try_advisory_lock($1)`, s.advisory(keyIndexLock)).Scan(&alone); err != nil || !alone {
 		return err
 	}
 	if _, err := conn.Exec(ctx, fmt.Sprintf(`SET statement_timeout = 0; SET lock_timeout = %d`, keyIndexPatience.Milliseconds())); err != nil {
@@ -159,14 +199,22 @@ func (s *Store) indexTable(ctx context.Context, conn *pgx.Conn, name string) err
 	if err := conn.QueryRow(ctx, query, table).Scan(&exists, &valid); err != nil || !exists || (valid != nil && *valid) {
 		return err
 	}
-	if valid != nil { // an earlier build was interrupted
+	if valid != nil { // a build has been interrupted, or an operator's is running
+		const running = `SELECT EXISTS (SELECT FROM pg_stat_progress_create_index
+	WHERE datname = current_database() AND coalesce(relid = to_regclass($1), true))` // the view hides the table of another role's build
+		var busy bool
+		if err := conn.QueryRow(ctx, running, table).Scan(&busy); err != nil || busy {
+			return err
+		}
 		if _, err := conn.Exec(ctx, `DROP INDEX CONCURRENTLY `+table+`_by_key`); err != nil {
 			return err
 		}
 	}
-	if _, err := conn.Exec(ctx, `CREATE INDEX CONCURRENTLY `+name+`_by_key ON `+table+` (key, shard) WHERE `+indexedKeys); err != nil {
+	log := s.options.Logger.With(slog.String("index", table+"_by_key"))
+	log.InfoContext(ctx, "creating an index for pages")
+	if _, err := conn.Exec(ctx, s.expand(createKeyIndex("INDEX CONCURRENTLY", name))); err != nil {
 		return err
 	}
-	s.options.Logger.InfoContext(ctx, "created an index for pages", slog.String("index", table+"_by_key"))
+	log.InfoContext(ctx, "created an index for pages")
 	return nil
 }

@@ -51,9 +51,6 @@ func (s *Store) Merge(ctx context.Context, m storage.Merge, found storage.MergeF
 	if !s.keyIndex.knownMissing() {
 		rows, err = t.merge(ctx, m)
 	}
-	if m.Build && errors.Is(err, errors.ErrUnsupported) {
-		s.startKeyIndex()
-	}
 	if err != nil {
 		return err
 	}

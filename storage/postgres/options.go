@@ -48,6 +48,7 @@ type Options struct {
 	// finds the primary among them. A pooler between the node and the server must use
 	// session pooling. The parameter check_fsync=off allows a server that is durable without fsync.
 	// With hot_table=off, this process puts no records in the table hot of any server.
+	// With build_index=off, it does not add the index by key to a schema that lacks it.
 	// OpenSpread also accepts several URLs, separated by spaces.
 	URL string
 	// Shards is the number of shards, a power of two. Zero means the number recorded in the
@@ -110,6 +111,7 @@ type Options struct {
 
 	spread     bool // the store is opened by OpenSpread
 	cold       bool // one of the URLs has hot_table=off
+	noBuild    bool // one of the URLs has build_index=off
 	unfinished bool // the store is opened by Restorer.Finish
 	hooks      hooks
 }
@@ -152,7 +154,8 @@ func (o Options) withDefaults() Options {
 		o.Clock = clock.SinceBoot
 	}
 	o.hooks.rowLock = cmp.Or(o.hooks.rowLock, rowLock)
-	o.cold = o.cold || slices.ContainsFunc(splitURLs(o.URL), turnsHotOff)
+	o.cold = o.cold || turnsOff(o.URL, hotParameter)
+	o.noBuild = o.noBuild || turnsOff(o.URL, buildParameter)
 	o.hooks.probeTimeout = cmp.Or(o.hooks.probeTimeout, probeTimeout)
 	o.hooks.confirmTimeout = cmp.Or(o.hooks.confirmTimeout, confirmTimeout)
 	o.hooks.endTimeout = cmp.Or(o.hooks.endTimeout, endTimeout)
@@ -196,12 +199,15 @@ func decodeQuery(u *url.URL) url.Values {
 
 func encodeQuery(query url.Values) string { return strings.ReplaceAll(query.Encode(), "%00", "%20") }
 
-// hotParameter names a setting of the process, not of one server, so the list of servers never has it.
-const hotParameter = "hot_table"
+// These parameters are settings of the process, not of one server, so the list of servers never has them.
+const hotParameter, buildParameter = "hot_table", "build_index"
 
-func turnsHotOff(text string) bool {
-	u, err := url.Parse(text)
-	return err == nil && decodeQuery(u).Get(hotParameter) == "off"
+// turnsOff reports whether a parameter is off in any URL of a list.
+func turnsOff(urls, parameter string) bool {
+	return slices.ContainsFunc(splitURLs(urls), func(text string) bool {
+		u, err := url.Parse(text)
+		return err == nil && decodeQuery(u).Get(parameter) == "off"
+	})
 }
 
 // sameURL reports whether a URL without a password is the one in the list of servers, where release 0.3.0
@@ -210,7 +216,7 @@ func sameURL(public, listed string) bool {
 	return strings.ReplaceAll(public, "%20", "+") == strings.ReplaceAll(listed, "%20", "+")
 }
 
-// withoutPassword removes the passwords and hotParameter from a valid URL, and reports whether it had a password.
+// withoutPassword removes the passwords and the settings of the process from a valid URL, and reports whether it had a password.
 func withoutPassword(text string) (public string, had bool) {
 	u, err := url.Parse(text)
 	if err != nil {
@@ -221,6 +227,7 @@ func withoutPassword(text string) (public string, had bool) {
 	}
 	query := decodeQuery(u)
 	query.Del(hotParameter)
+	query.Del(buildParameter)
 	for key := range query {
 		if strings.Contains(strings.ToLower(key), "password") {
 			query.Del(key)
@@ -293,7 +300,7 @@ func (o Options) parse() (*pgxpool.Config, *parameters, error) {
 	}
 	query.Del("target_session_attrs") // Store.validate checks every connection instead
 	fsync := query.Get("check_fsync")
-	for _, name := range []string{"check_fsync", hotParameter} {
+	for _, name := range []string{"check_fsync", hotParameter, buildParameter} {
 		if value := query.Get(name); value != "" && value != "on" && value != "off" {
 			return nil, nil, fmt.Errorf("%w: %s=%s: must be on or off", ErrURL, name, value)
 		}

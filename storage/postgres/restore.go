@@ -203,7 +203,11 @@ func (l *load) fill(ctx context.Context, store *Store, tx pgx.Tx, name string) e
 		l.done++
 		l.progress(l.done)
 	}
-	return nil
+	if len(l.list.Servers) > 1 { // no page reads several servers in one order
+		return nil
+	}
+	_, err := tx.Exec(ctx, store.expand(createKeyIndex("INDEX", "states")))
+	return err
 }
 
 func (l *load) copyShard(ctx context.Context, store *Store, tx pgx.Tx, shard uint32) error {

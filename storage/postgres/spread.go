@@ -224,6 +224,7 @@ func (s *Spread) run() {
 			store := w.servers[0].store.Load()
 			store.beat(s.quit, map[string]int64{})
 			store.sweep(s.quit)
+			store.tendKeyIndex(s.quit)
 			store.admitIdle(s.quit)
 			if store.pool.overbooked.Load() {
 				store.makeLean(s.quit, &s.running, 1)

@@ -60,7 +60,7 @@ func newEntry(o Options, name string) (entry, error) {
 	switch {
 	case !serverName.MatchString(name):
 		return entry{}, fmt.Errorf("%w: invalid server name %q: must be 1 to 40 lower-case letters, digits and hyphens, and not start with a hyphen", ErrChange, name)
-	case turnsHotOff(o.URL):
+	case turnsOff(o.URL, hotParameter):
 		return entry{}, fmt.Errorf("%w: the URL of %s has hot_table=off, which applies to all servers; put it in the --store URL of every node", ErrChange, name)
 	case hadPassword:
 		return entry{}, fmt.Errorf("%w: the URL of %s contains a password, which would be stored; put the password in the PGPASSFILE file of every node", ErrChange, name)

@@ -25,6 +25,7 @@ const (
 // times decides where commits record their shards' times; see "Times" in the package documentation.
 type times struct {
 	appending atomic.Bool  // every commit adds a row to the table of commits
+	blocking  atomic.Bool  // a session of this server has an old snapshot, for which a concurrent build of an index would wait
 	horizon   atomic.Int64 // the oldest transaction whose row versions the server keeps
 	swept     atomic.Int64 // the horizon at the last sweep
 	clean     atomic.Bool  // this process has added no row since a sweep that left nothing to delete
@@ -130,6 +131,7 @@ func (s *Store) checkHorizon(ctx context.Context, conn *pgx.Conn) error {
 	if err == nil && old {
 		others, err = s.readPeers(ctx, conn)
 	}
+	s.times.blocking.Store(oldestHolder(holders, math.MaxInt64).Age > oldHorizon)
 	s.times.horizon.Store(oldest.Horizon)
 	s.times.appending.Store(old && !others.unequipped)
 	s.heating.Store(s.times.appending.Load() && s.mayHeat(ctx, conn))

@@ -49,6 +49,8 @@ type dirOptions struct {
 	cacheBytes int64
 	// filters, if not nil, lets that cache grow.
 	filters *storage.Filters
+	// orders is Options.Orders.
+	orders [][]byte
 	// minFreeBytes is the reserve of free space on the disk; see files.NewSpace.
 	minFreeBytes int64
 	// retry is the delay between attempts to reopen Pebble after a failure.

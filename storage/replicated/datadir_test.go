@@ -20,11 +20,12 @@ import (
 
 // diskRig drives a dirDisk and an in-memory model that should have the same contents.
 type diskRig struct {
-	rng   *rand.Rand
-	mem   *vfs.MemFS
-	fail  atomic.Pointer[func(op, path string) error]
-	disk  *dirDisk
-	model *memDisk
+	orders [][]byte
+	rng    *rand.Rand
+	mem    *vfs.MemFS
+	fail   atomic.Pointer[func(op, path string) error]
+	disk   *dirDisk
+	model  *memDisk
 	// This slice holds the effects of each entry. An entry's data is the index of its effects in
 	// the slice.
 	made []*effects
@@ -41,7 +42,7 @@ func (r *diskRig) options() dirOptions {
 		return nil
 	})
 	return dirOptions{
-		dir: "/data", fs: fs, tailBytes: 2000, cacheBytes: 1 << 20, retry: time.Millisecond,
+		dir: "/data", fs: fs, tailBytes: 2000, cacheBytes: 1 << 20, retry: time.Millisecond, orders: r.orders,
 		logs: logOptions{fileBytes: 3000, growBytes: 500, keepBytes: 6000, recentBytes: 1000},
 	}
 }

@@ -35,7 +35,7 @@ func newDirHardware(tb testing.TB, id identity, voters ...uint64) *dirHardware {
 }
 
 func (h *dirHardware) options() dirOptions {
-	return dirOptions{dir: "/data", fs: h.fs, tailBytes: 64 << 10, cacheBytes: 1 << 20, minFreeBytes: -1, log: logger()}
+	return dirOptions{dir: "/data", fs: h.fs, tailBytes: 64 << 10, cacheBytes: 1 << 20, minFreeBytes: -1, log: logger(), orders: storagetest.Orders()}
 }
 
 func (h *dirHardware) open(tb testing.TB) disk {

@@ -15,7 +15,7 @@ import (
 )
 
 // merges reports whether a disk has a complete order of the rig's keys, and compares that order with a model if it has.
-func merges(t *testing.T, d *dirDisk, model *memDisk, build bool) bool {
+func merges(t *testing.T, d *dirDisk, model *memDisk) bool {
 	t.Helper()
 	var got, want []string
 	for shard, records := range model.states.Records {
@@ -24,7 +24,7 @@ func merges(t *testing.T, d *dirDisk, model *memDisk, build bool) bool {
 		}
 	}
 	slices.Sort(want)
-	m := storage.Merge{Prefix: []byte("k"), Ranges: []storage.KeyRange{{From: []byte("k"), To: []byte("l")}}, Limit: math.MaxInt, Build: build}
+	m := storage.Merge{Prefix: []byte("k"), Ranges: []storage.KeyRange{{From: []byte("k"), To: []byte("l")}}, Limit: math.MaxInt}
 	err := d.Isolate(t.Context(), func(ctx context.Context) error {
 		return states.Merge(ctx, m, func(_ int, shard uint32, key, _ []byte) bool {
 			got = append(got, fmt.Sprint(string(key), " in ", shard))
@@ -49,10 +49,15 @@ func orderedRig(t *testing.T, seed uint64, steps int, building time.Duration) *d
 	}
 	t.Cleanup(func() { _ = r.disk.Close() })
 	r.run(t, steps)
-	merges(t, r.disk, r.model, true)
+	r.disk.freezeEarly()
+	synctest.Wait()
+	r.orders = [][]byte{[]byte("k")}
+	if err := r.crash(); err != nil {
+		t.Fatal(err)
+	}
 	pass(building)
 	r.run(t, steps)
-	if merges(t, r.disk, r.model, false) != (building >= time.Second) {
+	if merges(t, r.disk, r.model) != (building >= time.Second) {
 		t.Fatal("the build is at another stage")
 	}
 	return r
@@ -76,9 +81,9 @@ func (r *diskRig) run(t *testing.T, steps int) {
 // wantOrder checks that a disk's order is right from its first moment, and that it becomes complete.
 func wantOrder(t *testing.T, d *dirDisk, model *memDisk) {
 	t.Helper()
-	merges(t, d, model, true)
+	merges(t, d, model)
 	pass(time.Second)
-	if !merges(t, d, model, false) {
+	if !merges(t, d, model) {
 		t.Error("the order is not complete")
 	}
 }

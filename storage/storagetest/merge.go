@@ -8,9 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"time"
 
-	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -45,6 +43,9 @@ func MergeByScans(ctx context.Context, store storage.Reader, shards uint32, m st
 	return nil
 }
 
+// Orders returns the prefixes that the store must keep in order, if it is a storage.Merger that has to be told.
+func Orders() [][]byte { return [][]byte{[]byte("ib")} }
+
 // testMerge compares random reads of a storage.Merger with scans of the same snapshot, while records change. The keys are
 // prefixes of each other, have zero bytes, and are in several shards.
 func testMerge(f *fixture) {
@@ -68,34 +69,24 @@ func testMerge(f *fixture) {
 	for shard := range uint32(Shards) {
 		f.raise(shard, 1)
 	}
-	for merged, deadline := 0, time.Now().Add(time.Minute); merged < 100; {
+	for round := range 100 {
 		change()
-		m := storage.Merge{Prefix: []byte("ib"), Limit: 1 + random.IntN(100), Backward: random.IntN(2) == 0, Build: true}
+		m := storage.Merge{Prefix: []byte("ib"), Limit: 1 + random.IntN(100), Backward: random.IntN(2) == 0}
 		for range random.IntN(4) {
 			m.Ranges = append(m.Ranges, storage.KeyRange{From: key("ib"), To: [][]byte{key("ib"), []byte("ic")}[random.IntN(2)]})
 		}
-		before := merged
 		f.inSnapshot(func(ctx context.Context) {
 			change()
-			if f.compareMerge(ctx, m) {
-				merged++
-			}
+			f.compareMerge(ctx, m)
 		})
-		switch {
-		case merged > before:
-		case time.Now().After(deadline):
-			f.Fatal("the store has not built the order")
-		default:
-			wake.After(5*time.Millisecond, f.ctx.Done()) // a store does not signal the end of a build
-		}
-		if merged == 50 && before == 49 && f.target.Durable {
+		if round == 50 && f.target.Durable {
 			f.reopen()
 		}
 	}
 }
 
-// compareMerge compares a merge with scans, and reports whether the store could run it. Both end a range early at one key.
-func (f *fixture) compareMerge(ctx context.Context, m storage.Merge) bool {
+// compareMerge compares a merge with scans. Both end a range early at one key.
+func (f *fixture) compareMerge(ctx context.Context, m storage.Merge) {
 	collect := func(into *[]string) storage.MergeFunc {
 		return func(inRange int, shard uint32, key, _ []byte) bool {
 			*into = append(*into, fmt.Sprintf("%d: %q in %d", inRange, key, shard))
@@ -104,11 +95,7 @@ func (f *fixture) compareMerge(ctx context.Context, m storage.Merge) bool {
 	}
 	var got, want []string
 	err := m.Run(ctx, f.store, collect(&got))
-	if errors.Is(err, errors.ErrUnsupported) && got == nil {
-		return false
-	}
 	if err := errors.Join(err, MergeByScans(ctx, f.store, Shards, m, collect(&want))); err != nil || !slices.Equal(got, want) {
 		f.Errorf("the merge %+v found %s, %v; want %s", m, got, err, want)
 	}
-	return true
 }

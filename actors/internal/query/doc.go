@@ -20,7 +20,7 @@
 //
 // A page takes one or more rounds, each of which reads the next entries of all shards into a ranking. A round that finds too
 // few matches makes the next one read deeper. If the store has the keys of all shards in one order (storage.Merger), a round
-// takes one search for each range, and stops at its last match; see find_ordered.go and demand.go.
+// takes one search for each range, and stops at its last match; see find_ordered.go.
 //
 // # Snapshots and windows
 //

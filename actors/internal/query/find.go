@@ -80,9 +80,6 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 		memo.forgetMarkers()
 		return nil, building, err
 	}
-	if in.GetAfter() == "" || next == nil { // a reader that keeps its cursor always gets the last page
-		memo.demand.note(ctx, q)
-	}
 	cost.Results = len(hits)
 	out, err := s.respond(ctx, q, hits, next)
 	return out, false, err

@@ -9,10 +9,25 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/storage"
 )
 
 // This file has the rounds whose entries arrive in the query's order, so that they can stop at their last match.
+
+// Orders returns the prefixes for which the pages of a kind call storage.Merger: its states, each index, and its holds.
+func Orders(k kind.Indexer) [][]byte {
+	prefixes := [][]byte{record.AppendStateKey(nil, k.Name(), "")}
+	for _, index := range k.Indexes() {
+		if index.Name != kind.Changes {
+			prefixes = append(prefixes, record.AppendIndexPrefix(nil, k.Name(), index.Name))
+		}
+	}
+	if len(prefixes) > 1 { // only the page of an index reads the holds
+		prefixes = append(prefixes, heldKeys(k.Name()).From)
+	}
+	return prefixes
+}
 
 // readMerged is read for a store that has the keys of all shards in one order. If it returns errors.ErrUnsupported, it
 // has not changed the ranking.
@@ -23,8 +38,7 @@ func (r *round) readMerged(ctx context.Context, ranges []storage.KeyRange) error
 	if q.index.Name != "" && !r.scanner.Exclusive {
 		m.Gathers = record.MarkerKey(q.kind.Name())
 	}
-	m.Build = r.scanner.memoOf(q.kind.Name()).demand.repeated(q)
-	knowsHolds, err := r.mergeHolds(ctx, m.Build)
+	knowsHolds, err := r.mergeHolds(ctx)
 	if err != nil {
 		return err
 	}
@@ -60,11 +74,11 @@ func (r *round) completesPage(m storage.Merge) bool {
 }
 
 // mergeHolds fills r.held from an order of all shards. It reports false if the round must read each shard for that.
-func (r *round) mergeHolds(ctx context.Context, build bool) (done bool, _ error) {
+func (r *round) mergeHolds(ctx context.Context) (done bool, _ error) {
 	if r.held == nil {
 		return true, nil
 	}
-	m := storage.Merge{Prefix: r.holds.From, Ranges: []storage.KeyRange{r.holds}, Limit: math.MaxInt32, Build: build}
+	m := storage.Merge{Prefix: r.holds.From, Ranges: []storage.KeyRange{r.holds}, Limit: math.MaxInt32}
 	err := m.Run(ctx, r.scanner.Records, func(_ int, shard uint32, key, _ []byte) bool {
 		r.found(probeHolds, shard, key, false)
 		return true

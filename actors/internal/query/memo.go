@@ -22,8 +22,7 @@ type memo struct {
 	// kept is the result of KeptIndexes, or nil.
 	kept atomic.Pointer[map[kind.Index]uint32]
 	// empty has the indexes in which KeptIndexes has found no value in either version. It may be nil.
-	empty  atomic.Pointer[[]kind.Index]
-	demand demand
+	empty atomic.Pointer[[]kind.Index]
 	// unmarked is the number of pages that will still keep their snapshots to the end, because one was repeated.
 	unmarked atomic.Int32
 	// markers has the last marker of each shard, because decoding them would dominate a small query.

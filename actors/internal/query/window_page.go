@@ -103,7 +103,6 @@ func (c *pageContents) load(ctx context.Context, held *pending) error {
 	rest.held = held.grains
 	defer func() { c.cost.Entries += rest.examined }()
 	c.rows, c.start = nil, nil
-	c.scanner.memoOf(rest.kind.Name()).demand.note(ctx, &rest)
 	for size := 0; ; {
 		hits, next, _, err := c.scanner.findSome(ctx, &rest, c.capacity()-len(c.rows))
 		if err != nil {

@@ -13,7 +13,6 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/text/shell"
-	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -107,7 +106,7 @@ func (c *Census) begin(ctx context.Context) {
 
 // scan counts up to limit grains in a range of an index, and notes the key and the state of the first.
 func (c *Census) scan(ctx context.Context, t *tally, in *quernv1.KeyServiceFindRequest, limit int64, first any) (n int64) {
-	ctx, cancel := context.WithTimeout(callinfo.Incidental(ctx), activityTimeout/2)
+	ctx, cancel := context.WithTimeout(ctx, activityTimeout/2)
 	defer cancel()
 	for g, err := range invoke.FindGrains(ctx, c.Index, in) {
 		if n == 0 {

@@ -46,6 +46,7 @@ type Config struct {
 	FS            vfs.FS
 	MinFreeBytes  int64
 	Filters       *storage.Filters
+	Orders        [][]byte
 	Adjust        func(*replicated.Options) // may change the store's options before each use
 	Registry      Registry
 	View          func() *controller.View
@@ -153,7 +154,7 @@ func (r *Replica) Record() cluster.Record {
 
 func (r *Replica) options() replicated.Options {
 	o := replicated.Options{
-		Dir: r.cfg.Dir, FS: r.cfg.FS, Dial: r.dial, MinFreeBytes: r.cfg.MinFreeBytes, Filters: r.cfg.Filters,
+		Dir: r.cfg.Dir, FS: r.cfg.FS, Dial: r.dial, MinFreeBytes: r.cfg.MinFreeBytes, Filters: r.cfg.Filters, Orders: r.cfg.Orders,
 		Logger: slog.New(nodeNames{r.cfg.Logger.Handler(), &r.peers}),
 	}
 	if r.cfg.Adjust != nil {

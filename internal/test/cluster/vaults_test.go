@@ -9,12 +9,15 @@ import (
 	"maps"
 	"math/rand/v2"
 	"sync"
+	"testing"
 	"time"
 
+	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/cluster/testdata/bank/ledger"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 const tellers, allVaults = 4, 24
@@ -111,14 +114,7 @@ func (v *vaults) audit() {
 		t.Fatal("no transfer was acknowledged")
 	}
 
-	indexed := make(map[string]ledger.Vault)
-	for match, err := range ledger.ByCoins.Scan(soon(t), v.bank.client, grains.Range[int64]{}) {
-		v.bank.check(err)
-		indexed[match.Key] = *match.State
-	}
-	if !maps.Equal(indexed, v.acked) {
-		t.Fatalf("the index has the vaults\n%v, want\n%v", indexed, v.acked)
-	}
+	v.checkPages(v.bank.client)
 
 	for page, err := range grains.Changes[ledger.Vault](soon(t), v.bank.client, "Vault", v.cursor) {
 		if err != nil {
@@ -138,6 +134,58 @@ func (v *vaults) audit() {
 	if !maps.Equal(v.copied, v.acked) {
 		t.Fatalf("the follower has caught up with the vaults\n%v, want\n%v", v.copied, v.acked)
 	}
+}
+
+// checkPages compares the index and the keys with the acknowledged transfers, in small pages. No teller may be moving.
+func (v *vaults) checkPages(via *client.Client) {
+	t := v.bank.t
+	t.Helper()
+	byCoins, byKey := listVaults(v.bank, via, ledger.ByCoins), listVaults(v.bank, via, grains.ByKey[ledger.Vault]("Vault"))
+	if !maps.Equal(byCoins, v.acked) || !maps.Equal(byKey, v.acked) {
+		t.Fatalf("the index has the vaults\n%v, and the keys have\n%v, want\n%v", byCoins, byKey, v.acked)
+	}
+}
+
+func listVaults[K comparable](b *bank, via *client.Client, index grains.Index[ledger.Vault, K]) map[string]ledger.Vault {
+	b.t.Helper()
+	found := make(map[string]ledger.Vault)
+	for in := (grains.Range[K]{}); ; {
+		matches, next, err := index.Page(soon(b.t), via, in, 5)
+		b.check(err)
+		for _, m := range matches {
+			found[m.Key] = *m.State
+		}
+		if next == "" {
+			return found
+		}
+		in.After = next
+	}
+}
+
+// TestPagesAfterTheLastRelease lets one replica change between the releases, while the others run the last one. Each release
+// moves all entries of the index, and checkpoints them. The first pages of the other release must then be right.
+func TestPagesAfterTheLastRelease(t *testing.T) {
+	t.Parallel()
+	b := newBank(t, setting{replicated: true}, releasedBank)
+	v := &vaults{bank: b, acked: make(map[string]ledger.Vault)}
+	for round, program := range []string{presentBank, releasedBank, presentBank, releasedBank, presentBank} {
+		for n := range allVaults * (round + 1) { // which adds vaults too
+			b.check(v.transfer(t.Context(), "source", fmt.Sprint("vault", n), fmt.Sprint(round, "/", n)))
+		}
+		_, err := b.dial(1).CompactStore(soon(t), new(quernv1.MaintenanceServiceCompactRequest))
+		b.check(err)
+		b.check(v.transfer(t.Context(), "source", fmt.Sprint("late", round), fmt.Sprint(round, "/late")))
+		b.stopNode(1)
+		b.programs[1] = program
+		b.start(1)
+		b.check(b.cluster.Ready(soon(t), 1))
+		v.checkPages(b.dial(1))
+		b.away = 0
+		b.settle()
+		b.votes()
+		v.checkPages(b.dial(1))
+	}
+	b.stopPayers()
 }
 
 // close stops the tellers and makes a last audit.

@@ -5,7 +5,6 @@ package compat
 import (
 	"errors"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/quern-io/quern/client"
@@ -20,9 +19,9 @@ func TestRecordDocks(t *testing.T) {
 	t.Setenv("QUERN_TASK_LIMIT", "16")
 	t.Setenv("QUERN_TASK_GRACE", "-1s")
 	data, backups := filepath.Join(t.TempDir(), "data"), t.TempDir()
-	node := startWriter(t, data, "released", "--backup-dir", backups, "--backup-every", "0", "--log-level", "debug")
+	node := startWriter(t, data, "released", "--backup-dir", backups, "--backup-every", "0")
 	addr := ready(t, node).GRPC
-	recordDocks(t, addr, func() bool { return strings.Contains(node.Stderr(), "sorted the keys of all shards") })
+	recordDocks(t, addr)
 	run(t, program, "backup", "--addr", addr)
 	stop(t, node)
 	recorded.pack(t, data, "docks.tar.gz")
@@ -31,9 +30,7 @@ func TestRecordDocks(t *testing.T) {
 	url := testservice.Postgres(t).URL()
 	finds := func(query string) bool { return execute(t, url, query)[0].CommandTag.RowsAffected() > 0 }
 	node = startWriter(t, t.TempDir(), "released", "--store", url)
-	recordDocks(t, ready(t, node).GRPC, func() bool {
-		return finds("SELECT FROM pg_index WHERE indexrelid = to_regclass('quern.states_by_key') AND indisvalid")
-	})
+	recordDocks(t, ready(t, node).GRPC)
 	stop(t, node)
 	if !finds(`SELECT FROM quern.states WHERE key = '\x7600'`) {
 		t.Fatal("no shard has stored a proof about its task queue")
@@ -41,8 +38,8 @@ func TestRecordDocks(t *testing.T) {
 	recorded.write(t, "docks-postgres.sql", dumpSchema(t, url))
 }
 
-// recordDocks leaves the data that TestDocks expects. It lists the index until the store has sorted it across shards.
-func recordDocks(t *testing.T, addr string, sorted func() bool) {
+// recordDocks leaves the data that TestDocks expects.
+func recordDocks(t *testing.T, addr string) {
 	t.Helper()
 	c := dial(t, addr)
 	claim(t, addr)
@@ -51,13 +48,7 @@ func recordDocks(t *testing.T, addr string, sorted func() bool) {
 	awaitFee(t, c)
 	call(t, c, dock.Load, "small", 1)
 	call(t, c, dock.Load, crowdedDock, crates)
-	eventually(t, func() error {
-		docks(t, c)
-		if !sorted() {
-			return errors.New("the store has no order across shards")
-		}
-		return nil
-	})
+	docks(t, c)
 	must(t, c.PauseGrains(t.Context()))
 }
 

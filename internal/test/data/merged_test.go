@@ -36,7 +36,7 @@ func (s *switchedStore) Merge(ctx context.Context, m storage.Merge, found storag
 	return err
 }
 
-// TestOrdersChangeNoReply compares query methods and their watches with reads of each shard, while the orders are built.
+// TestOrdersChangeNoReply compares query methods and their watches with reads of each shard.
 func TestOrdersChangeNoReply(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
@@ -86,9 +86,6 @@ func TestOrderFollowsTheDefinitionOfItsIndex(t *testing.T) {
 			if n := searches(r, byCity, grains.Range[string]{From: &city}, keys...); n >= searchedShards {
 				t.Errorf("the page of %s took %d searches", city, n)
 			}
-		}
-		for range 20 {
-			searches(r, byCity, grains.Range[string]{}, "k00")
 		}
 		wantFirst("c3", "k03", "k13")
 		r.Deploy(orders(grains.OnIndex(byCity, func(o *order) []string { return []string{strings.ToUpper(o.City)} })))

@@ -2,14 +2,19 @@ package data_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/hidden"
+	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -67,7 +72,13 @@ const searchedShards = 32
 
 func newSearchedRig(t *testing.T) *searchedRig {
 	t.Helper()
-	store, err := embedded.Open(t.Context(), embedded.Options{FS: vfs.NewMem(), Dir: "/data", Shards: searchedShards, CacheBytes: 1 << 20, TailBytes: 8 << 10})
+	kinds, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{orders(cities, ranks, debts, labels)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	store, err := embedded.Open(t.Context(), embedded.Options{
+		FS: vfs.NewMem(), Dir: "/data", Shards: searchedShards, CacheBytes: 1 << 20, TailBytes: 8 << 10, Orders: actors.Orders(kinds),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,13 +121,13 @@ func TestPageInATagReadsEachStateOnce(t *testing.T) {
 func TestPageLooksUpNoMarkers(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
-		if n := searches(r, byCity, grains.Range[string]{}, "k00", "k10"); n != searchedShards+3 { // Page asks for one more match
-			t.Errorf("the page took %d searches, want one for each shard and each state", n)
+		if n := searches(r, byCity, grains.Range[string]{}, "k00", "k10"); n != 1+3 { // Page asks for one more match
+			t.Errorf("the page took %d searches, want one for the range and one for each state", n)
 		}
 	})
 }
 
-func TestRepeatedPagesDoNotSearchEachShard(t *testing.T) {
+func TestFirstPagesDoNotSearchEachShard(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
 		for name, page := range map[string]func() int{
@@ -131,53 +142,41 @@ func TestRepeatedPagesDoNotSearchEachShard(t *testing.T) {
 				return searches(r, some, grains.Range[rank]{Backward: true}, "k94", "k91")
 			},
 		} {
-			if n := page(); n < searchedShards {
-				t.Errorf("%s: the first page took only %d searches", name, n)
-			}
-			for range 20 {
-				page()
-			}
-			bubble.Pass(time.Second)
 			if n := page(); n > 6 {
-				t.Errorf("%s: a repeated page took %d searches, want one for each range and each state", name, n)
+				t.Errorf("%s: the page took %d searches, want one for each range and each state", name, n)
 			}
 		}
 	})
 }
 
-func TestOneLongListingBuildsNoOrder(t *testing.T) {
+// TestANodeHasItsOrdersFromTheFirstWrite also covers an index that a later deployment adds.
+func TestANodeHasItsOrdersFromTheFirstWrite(t *testing.T) {
 	t.Parallel()
-	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
-		for in := (grains.Range[string]{}); ; {
-			_, next, err := byCity.Page(t.Context(), r, in, 2)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if next == "" {
-				break
-			}
-			in.After = next
-		}
-		bubble.Pass(time.Second)
-		if n := searches(r, byCity, grains.Range[string]{}, "k00"); n < searchedShards {
-			t.Errorf("the next page took only %d searches", n)
-		}
-	})
-}
-
-func TestLookupsOfKeysBuildNoOrder(t *testing.T) {
-	t.Parallel()
-	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
-		for range 20 {
-			if _, err := grains.States[order](t.Context(), r, "Order", []string{"k01", "k02"}); err != nil {
-				t.Fatal(err)
+	bubble.Run(t, withShards(searchedShards), func(t *testing.T, r *rig) {
+		r.Env = node.Environment{FS: vfs.NewMem()}
+		r.Config.Store, r.Config.DataDir = node.StoreEmbedded, "/data"
+		wantFewEntries := func(index string) {
+			t.Helper()
+			var page strings.Builder
+			r.Metrics().WritePrometheus(&page)
+			if want := `quern_index_entries_read_total{kind="Order",index="` + index + `",operation="page"} 4` + "\n"; !strings.Contains(page.String(), want) {
+				t.Errorf("the metrics lack %s", want)
 			}
 		}
-		for range 2 {
-			if n := searches(r, grains.ByKey[order]("Order"), grains.Range[string]{}, "k00"); n < searchedShards {
-				t.Errorf("a page took only %d searches", n)
-			}
-			bubble.Pass(time.Second)
+		r.Deploy(orders(cities))
+		for i := range 100 {
+			r.set(fmt.Sprint(i), order{City: "Rome"})
+		}
+		_, _, byKeyErr := grains.ByKey[order]("Order").Page(t.Context(), r, grains.Range[string]{}, 2)
+		_, _, byCityErr := byCity.Page(t.Context(), r, grains.Range[string]{KeysOnly: true}, 2)
+		wantFewEntries("$key")
+		wantFewEntries("byCity")
+		r.Deploy(orders(cities, ranks))
+		bubble.Pass(time.Minute) // for the pass that computes the entries
+		_, _, byRankErr := byRank.Page(t.Context(), r, grains.Range[rank]{}, 2)
+		wantFewEntries("byRank")
+		if err := errors.Join(byKeyErr, byCityErr, byRankErr); err != nil {
+			t.Error(err)
 		}
 	})
 }

@@ -2,7 +2,6 @@ package sim_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -10,15 +9,11 @@ import (
 	"github.com/quern-io/quern/storage/storagetest"
 )
 
-const (
-	mergedPage    path = "page from a merged order"
-	pageAmidBuild path = "page while its order is built"
-)
+const mergedPage path = "page from a merged order"
 
-// Merge asks for every order at its first read, and compares each result with scans of all shards in the same snapshot.
+// Merge compares each result with scans of all shards in the same snapshot.
 func (s *jointStore) Merge(ctx context.Context, m storage.Merge, found storage.MergeFunc) error {
 	w := s.process.world
-	m.Build = true
 	var got, want []string
 	var wantsMore []bool
 	describe := func(inRange int, shard uint32, key []byte) string {
@@ -34,9 +29,6 @@ func (s *jointStore) Merge(ctx context.Context, m storage.Merge, found storage.M
 		wantsMore = append(wantsMore, found(inRange, shard, key, value))
 		return wantsMore[len(wantsMore)-1]
 	})
-	if errors.Is(err, errors.ErrUnsupported) {
-		w.take(pageAmidBuild)
-	}
 	if err != nil {
 		return err
 	}

@@ -35,6 +35,9 @@ type Options struct {
 	TailBytes int64
 	// KeyCacheBytes is the size of the cache of keys. It should not exceed that of a full tail, whose memory it uses.
 	KeyCacheBytes int64
+	// Orders has prefixes whose keys the database must also list in a merged order. None may begin with another, or with the
+	// prefix of an earlier opening, and none may be empty or begin with 0xff.
+	Orders [][]byte
 	// Archive is set for a database that is only scanned and backed up. It is compacted rarely, because
 	// a backup has to copy every table that a compaction writes.
 	Archive bool
@@ -196,7 +199,7 @@ func New(o Options) *DB {
 		stop: make(chan struct{}), backgroundFailed: make(chan struct{}, 1), compacted: make(chan struct{}, 1),
 		gaps: &gapReports{slowed: make(chan struct{}, 1)}, reclaim: make(chan int64, 1), found: make(chan struct{}, 1),
 	}
-	d.merged = &mergedOrders{asked: make(chan struct{}, 1)}
+	d.merged = &mergedOrders{restarted: make(chan struct{}, 1)}
 	d.merged.publish()
 	d.mu.room = make(chan struct{})
 	d.mu.damage = make(map[uint64]error)

@@ -21,14 +21,17 @@
 // one prefix again, with the shard at the end (merged.go). It is derived from the records in Pebble. No log and no View
 // has it, and earlier releases ignore it.
 //
-// A reader asks for an order, and reads each shard until it is complete. The build (merged_build.go) lists a few records
-// at a time between checkpoints while the disk has room, and stores its position with them. From its start, each checkpoint
-// also writes the entries of its own keys. A crash can leave a part of a checkpoint, but the replayed tail then hides all
-// those keys. Each tail sorts its own keys when they are first read (merged_tail.go).
+// An opening adds the orders that its options name. From then on, each checkpoint also writes the entries of its own keys,
+// so an order is complete at once if Pebble has no record with its prefix. A crash can leave a part of a checkpoint, but the
+// replayed tail then hides all those keys. Each tail sorts its own keys when they are first read (merged_tail.go).
 //
-// An opening keeps the orders only if they name the database's position, and if the previous opening has maintained them.
-// Otherwise it deletes them. After each start and then daily, they are compared with the records, and those that nobody
-// reads are removed (merged_check.go).
+// If there are records already, readers search each shard until a build (merged_build.go) has listed them. It lists a few
+// at a time between checkpoints while the disk has room, and stores its position with them.
+//
+// An opening keeps the stored orders only if they name the database's position, and if the previous opening has maintained
+// them. Otherwise it deletes them. It also keeps those that its options do not name, because a tool opens a store without
+// knowing the program. Their entries go with their records. After each start and then daily, the orders are compared with the
+// records (merged_check.go).
 //
 // # Deleted data
 //

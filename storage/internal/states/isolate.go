@@ -49,7 +49,7 @@ func (d *DB) isolate() (*DB, error) {
 	defer t.active.applying.Unlock()
 	t.active.isolated.Add(1)
 	past := &DB{base: it, gaps: d.gaps, waits: d.waits, merged: d.merged, stop: d.stop}
-	if d.merged.complete.Load() == complete { // otherwise the iterator may lack the entries of a removed order
+	if d.merged.complete.Load() == complete { // otherwise the iterator may lack the entries of a restarted order
 		past.complete = *complete
 	}
 	past.largeFilters.Store(d.largeFilters.Load())

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -72,27 +71,20 @@ func prefixEnd(prefix []byte) []byte {
 	return nil
 }
 
-// mergedOrder lists the keys of all shards that have a prefix. DB.writing guards the fields that can change, except for read.
+// mergedOrder lists the keys of all shards that have a prefix. DB.writing guards the fields that can change.
 //
 // Invariant: unless a tail has a key, the order has that key only if Pebble has its record. It has all such keys below Next.
 type mergedOrder struct {
 	Prefix []byte `json:"prefix"`
 	// Next is the Pebble key of the record with which the build continues. It is nil if the order is complete.
 	Next []byte `json:"next,omitempty"`
-	// ReadAt and CheckedAt are the Unix times in milliseconds of a recent read, and of the last whole check or build.
-	ReadAt    int64 `json:"read"`
+	// SavedAt is the Unix time in milliseconds at which the list was stored. Release 0.9.0 keeps the order for 40 days from then.
+	SavedAt int64 `json:"read"`
+	// CheckedAt is the Unix time in milliseconds of the last whole check or build.
 	CheckedAt int64 `json:"checked"`
-
-	// read is set by readers, and cleared when ReadAt is updated.
-	read atomic.Bool
 }
 
-// noteRead updates ReadAt.
-func (o *mergedOrder) noteRead() {
-	if o.read.Swap(false) {
-		o.ReadAt = time.Now().UnixMilli()
-	}
-}
+func (o *mergedOrder) building() bool { return o.Next != nil }
 
 // storedOrders is the JSON value of metaMerged.
 type storedOrders struct {
@@ -114,18 +106,15 @@ type mergedOrders struct {
 	complete atomic.Pointer[completeOrders]
 	// voided is set if Pin has deleted the orders of an earlier opening.
 	voided bool
-
-	// asked buffers the signal that wanted has a prefix.
-	asked  chan struct{}
-	mu     sync.Mutex
-	wanted []string // guarded by mu
+	// restarted buffers the signal that a complete order must be built again.
+	restarted chan struct{}
 }
 
 // publish shows the complete orders to later snapshots.
 func (m *mergedOrders) publish() {
 	complete := make(completeOrders)
 	for _, o := range m.all {
-		if o.Next == nil {
+		if !o.building() {
 			complete[string(o.Prefix)] = o
 		}
 	}
@@ -139,11 +128,8 @@ func (m *mergedOrders) lists(key []byte) bool {
 
 // addTo adds the list to a batch, after which Pebble has the given value of metaPosition. DB.writing must be held.
 func (m *mergedOrders) addTo(batch *pebble.Batch, position []byte) error {
-	if len(m.all) == 0 {
-		return batch.Delete(metaMerged, nil)
-	}
 	for _, o := range m.all {
-		o.noteRead()
+		o.SavedAt = time.Now().UnixMilli()
 	}
 	value, _ := json.Marshal(storedOrders{Position: position, Orders: m.all}) // it has only bytes and numbers
 	return batch.Set(metaMerged, value, nil)
@@ -193,11 +179,48 @@ func (d *DB) inheritOrders(batch *pebble.Batch, opened []byte) error {
 	readable := json.Unmarshal(value, &stored) == nil && !slices.Contains(stored.Orders, nil)
 	if readable && bytes.Equal(stored.Position, position) && bytes.Equal(maintained, opened) && !d.o.Archive {
 		d.merged.all = stored.Orders
-		d.merged.publish()
 		return nil
 	}
 	d.merged.voided = true
 	return errors.Join(batch.Delete(metaMerged, nil), batch.DeleteRange([]byte{kindMerged}, []byte{kindMerged + 1}, nil))
+}
+
+// addOrders adds the orders that the options have and the database lacks. It stores the list through a batch.
+func (d *DB) addOrders(batch *pebble.Batch) error {
+	m := d.merged
+	inherited := len(m.all)
+	for _, prefix := range d.o.Orders {
+		if slices.ContainsFunc(m.all, func(o *mergedOrder) bool { return bytes.Equal(o.Prefix, prefix) }) {
+			continue
+		}
+		o := &mergedOrder{Prefix: prefix, CheckedAt: time.Now().UnixMilli()}
+		if !d.lacksPrefix(prefix) {
+			o.Next = appendStateKey(nil, 0, prefix)
+		}
+		m.all = append(m.all, o)
+	}
+	slices.SortFunc(m.all, func(a, b *mergedOrder) int { return bytes.Compare(a.Prefix, b.Prefix) })
+	m.publish()
+	if len(m.all) == inherited {
+		return nil
+	}
+	return m.addTo(batch, m.position)
+}
+
+// lacksPrefix reports whether Pebble certainly has no record with a prefix. It ignores errors, because a damaged table must
+// not prevent an opening. The build reports them.
+func (d *DB) lacksPrefix(prefix []byte) bool {
+	it, err := d.pebble.NewIter(&pebble.IterOptions{UpperBound: []byte{kindState + 1}})
+	if err != nil {
+		return false
+	}
+	found := false
+	for shard := uint32(0); !found && it.SeekGE(appendStateKey(nil, shard, prefix)); {
+		at, key, _, _ := ParseKey(it.Key())
+		found = bytes.HasPrefix(key, prefix)
+		shard = max(shard+1, at)
+	}
+	return it.Close() == nil && !found
 }
 
 // meta returns the value of a Pebble key, or nil.

@@ -11,21 +11,20 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/quern-io/quern/internal/sys/wake"
+	"github.com/quern-io/quern/storage/internal/throttle"
 )
 
-// This file builds and removes merged orders; see "Merged orders" in doc.go.
+// This file builds the merged orders of records that exist already; see "Merged orders" in doc.go.
 
 const (
 	// One piece of a build reads up to maxPiece bytes. A record counts as recordCost more, and a shard as seekCost.
 	maxPiece, recordCost, seekCost = 4 << 20, 256, 4 << 10
 	// piecePause is the least time between two pieces.
 	piecePause = 10 * time.Millisecond
-	// maxWanted limits the prefixes that wait for a build. Further ones are dropped, and a later read repeats them.
-	maxWanted = 64
-	// A build waits unless commits have room for 1/roomShare of the tables' size, so that reads never fill the disk.
+	// While writes are paced, the entries of a build get 1/buildShare of their rate.
+	buildShare = 4
+	// A build waits unless commits have room for 1/roomShare of the tables' size, so that it never fills the disk.
 	roomShare = 4
-	// An order that nobody has read for unreadAfter is removed. It must outlast a monthly report.
-	unreadAfter = 40 * 24 * time.Hour
 )
 
 var errNoRoom = errors.New("too little free disk space")
@@ -38,25 +37,8 @@ func (o *Options) pieceBytes() int {
 	return int(min(o.TailBytes/4+1, maxPiece))
 }
 
-// want asks for the order of a prefix.
-func (m *mergedOrders) want(prefix []byte) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if len(m.wanted) < maxWanted && !slices.Contains(m.wanted, string(prefix)) {
-		m.wanted = append(m.wanted, string(prefix))
-		wake.Signal(m.asked)
-	}
-}
-
-func (m *mergedOrders) takeWanted() []string {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	wanted := m.wanted
-	m.wanted = nil
-	return wanted
-}
-
-// buildOrders builds the orders that readers want, until ctx ends. It works for at most a quarter of the time.
+// buildOrders completes the orders until ctx ends. Its pauses depend on its work and not on how long that took, so that it also
+// advances on a busy machine.
 func (d *DB) buildOrders(ctx context.Context) {
 	if d.merged.voided { // the entries may have keys that an earlier release has erased
 		if err := d.pebble.Compact(ctx, []byte{kindMerged}, []byte{kindMerged + 1}, false); err != nil && ctx.Err() == nil {
@@ -66,11 +48,9 @@ func (d *DB) buildOrders(ctx context.Context) {
 	warnedOfRoom := false
 	for ctx.Err() == nil {
 		var more bool
-		rest := piecePause
+		var written int
 		err := d.betweenCheckpoints(ctx, func() (err error) {
-			start := time.Now()
-			more, err = d.buildSome(ctx)
-			rest += restAfter(start)
+			more, written, err = d.buildSome(ctx)
 			return err
 		})
 		switch {
@@ -84,49 +64,36 @@ func (d *DB) buildOrders(ctx context.Context) {
 			d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot sort the keys of all shards, retrying", causeOf(err))
 			wake.After(upkeepRetry, ctx.Done())
 		case more:
-			wake.After(rest, ctx.Done())
+			wake.After(piecePause+time.Duration(float64(d.Pace())*buildShare*float64(written)/throttle.PaceBytes), ctx.Done())
 		default:
 			select {
-			case <-d.merged.asked:
+			case <-d.merged.restarted:
 			case <-ctx.Done():
 			}
 		}
 	}
 }
 
-// buildSome does one step of the builds, and reports whether there may be another. d.writing must be held.
-func (d *DB) buildSome(ctx context.Context) (more bool, _ error) {
-	wanted := d.merged.takeWanted()
-	building := func(o *mergedOrder) bool { return o.Next != nil }
-	if (len(wanted) > 0 || slices.ContainsFunc(d.merged.all, building)) && d.lacksRoom() {
-		return false, errNoRoom
-	}
-	for _, prefix := range wanted {
-		if err := d.addOrder([]byte(prefix)); err != nil {
-			return false, err
-		}
-	}
-	i := slices.IndexFunc(d.merged.all, building)
+// buildSome builds one piece of an order, and returns the number of bytes that it has written. It reports whether there may
+// be another piece. d.writing must be held.
+func (d *DB) buildSome(ctx context.Context) (more bool, written int, _ error) {
+	i := slices.IndexFunc(d.merged.all, (*mergedOrder).building)
 	if i < 0 {
-		return false, nil
+		return false, 0, nil
 	}
-	if d.strained() {
-		return true, nil
+	if d.lacksRoom() {
+		return false, 0, errNoRoom
 	}
 	o := d.merged.all[i]
-	if err := d.buildPiece(o); err != nil || o.Next != nil {
-		return true, err
+	written, err := d.buildPiece(o)
+	if err != nil || o.building() {
+		return true, written, err
 	}
 	d.merged.publish()
-	d.o.Logger.LogAttrs(ctx, slog.LevelDebug, "sorted the keys of all shards", slog.String("prefix", string(o.Prefix)))
+	d.o.Logger.LogAttrs(ctx, slog.LevelInfo, "sorted the keys of all shards", slog.String("prefix", string(o.Prefix)))
 	d.tablesChanged.Store(true)
-	_, err := d.pebble.AsyncFlush()
-	return true, err
-}
-
-// strained reports whether a piece of a build could delay writes.
-func (d *DB) strained() bool {
-	return d.Frozen() || d.backlog.sublevels.Load() >= l0PacedSublevels/2
+	_, err = d.pebble.AsyncFlush()
+	return true, written, err
 }
 
 // lacksRoom reports whether a build could take the disk space of writes. The latest pieces are still in a memtable.
@@ -134,24 +101,12 @@ func (d *DB) lacksRoom() bool {
 	return d.o.Room != nil && d.o.Room() < float64(d.TableBytes()/roomShare+d.o.memTableBytes())
 }
 
-// addOrder begins the build of an order, unless its keys overlap those of another. d.writing must be held.
-func (d *DB) addOrder(prefix []byte) error {
-	overlaps := func(o *mergedOrder) bool {
-		return bytes.HasPrefix(prefix, o.Prefix) || bytes.HasPrefix(o.Prefix, prefix)
-	}
-	if prefixEnd(prefix) == nil || slices.ContainsFunc(d.merged.all, overlaps) {
-		return nil
-	}
-	o := &mergedOrder{Prefix: prefix, Next: appendStateKey(nil, 0, prefix), ReadAt: time.Now().UnixMilli()}
-	d.merged.all = append(d.merged.all, o)
-	slices.SortFunc(d.merged.all, func(a, b *mergedOrder) int { return bytes.Compare(a.Prefix, b.Prefix) })
-	return d.saveOrders(d.pebble.NewBatch())
-}
-
-// removeOrder deletes an order. The snapshots that have it can still read it. d.writing must be held.
-func (d *DB) removeOrder(o *mergedOrder) error {
-	d.merged.all = slices.DeleteFunc(d.merged.all, func(other *mergedOrder) bool { return other == o })
+// restartOrder deletes the entries of an order, and has them built again. The snapshots that have the order can still read it.
+// d.writing must be held.
+func (d *DB) restartOrder(o *mergedOrder) error {
+	o.Next = appendStateKey(nil, 0, o.Prefix)
 	d.merged.publish()
+	wake.Signal(d.merged.restarted)
 	batch := d.pebble.NewBatch()
 	_ = batch.DeleteRange(appendMergedBound(nil, o.Prefix), appendMergedBound(nil, prefixEnd(o.Prefix)), nil) // only an indexed batch can fail
 	return d.saveOrders(batch)
@@ -171,16 +126,17 @@ func (d *DB) saveOrders(batch *pebble.Batch) error {
 	return err
 }
 
-// buildPiece adds the keys of some records in Pebble to an order. d.writing must be held.
-func (d *DB) buildPiece(o *mergedOrder) error {
+// buildPiece adds the keys of some records in Pebble to an order, and returns the size of their entries. d.writing must be held.
+func (d *DB) buildPiece(o *mergedOrder) (written int, _ error) {
 	batch := d.pebble.NewBatch()
 	next, err := d.listPiece(batch, o)
 	if err != nil {
-		return errors.Join(err, batch.Close())
+		return 0, errors.Join(err, batch.Close())
 	}
 	o.Next = next
 	o.CheckedAt = time.Now().UnixMilli()
-	return d.saveOrders(batch)
+	written = batch.Len()
+	return written, d.saveOrders(batch)
 }
 
 // listPiece adds the entries for the records from o.Next on to a batch, and returns the next value of that field.

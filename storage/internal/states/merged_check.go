@@ -39,22 +39,13 @@ func (d *DB) checkOrders(ctx context.Context) {
 	}
 }
 
-// reviewOrder removes an order that nobody reads, and replaces one that differs from the records. Unless a whole check is
-// due, it stops at the given time.
+// reviewOrder builds an order again if it differs from the records. Unless a whole check is due, it stops at the given time.
 func (d *DB) reviewOrder(ctx context.Context, o *mergedOrder, brief time.Time) error {
-	var unread, due bool
+	var due bool
 	err := d.betweenCheckpoints(ctx, func() error {
-		o.noteRead()
-		unread = time.Since(time.UnixMilli(o.ReadAt)) > unreadAfter
 		due = time.Since(time.UnixMilli(o.CheckedAt)).Abs() >= scrubEvery
-		if unread {
-			return d.removeOrder(o)
-		}
 		return nil
 	})
-	if err != nil || unread {
-		return err
-	}
 	began := time.Now()
 	for from := o.Prefix; from != nil && err == nil; {
 		if !due && time.Now().After(brief) {
@@ -75,8 +66,7 @@ func (d *DB) reviewOrder(ctx context.Context, o *mergedOrder, brief time.Time) e
 		}
 		d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "the order of keys differs from the records, so pages may have been wrong; building it again",
 			slog.String("prefix", string(o.Prefix)), problem.DamageRepaired.Recent())
-		d.merged.want(o.Prefix)
-		return d.removeOrder(o)
+		return d.restartOrder(o)
 	})
 }
 

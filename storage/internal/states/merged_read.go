@@ -20,13 +20,7 @@ func Merge(ctx context.Context, m storage.Merge, found storage.MergeFunc) error 
 	}
 	o := d.complete[string(m.Prefix)]
 	if o == nil {
-		if m.Build {
-			d.merged.want(m.Prefix)
-		}
 		return errors.ErrUnsupported
-	}
-	if !o.read.Load() {
-		o.read.Store(true)
 	}
 	if err := d.readOrder(ctx, o, m, found); err != nil {
 		return fmt.Errorf("read all shards: %w", err)

@@ -41,6 +41,8 @@ type listedStore struct {
 	t   *testing.T
 	fs  vfs.FS
 	log []*storage.Batch // the position of a checkpoint is the length that the log had
+	// orders is Options.Orders of the next opening.
+	orders [][]byte
 	// present has the records that the store must have.
 	present map[place]bool
 }
@@ -68,7 +70,7 @@ func listedRows() []payload.Row { return slices.Repeat([]payload.Row{{Epoch: 1}}
 func (s *listedStore) open(pin func(*DB) error) {
 	s.DB = New(Options{
 		FS: s.fs, Dir: "/states", CacheBytes: 4 << 20, TailBytes: 512 << 10, Logger: slog.New(slog.DiscardHandler),
-		Spare: func() error { return nil }, Failed: func(err error) { s.t.Error(err) }, Flushed: func(*Frozen, time.Duration) {},
+		Orders: s.orders, Spare: func() error { return nil }, Failed: func(err error) { s.t.Error(err) }, Flushed: func(*Frozen, time.Duration) {},
 	})
 	s.check(s.Open())
 	position, err := s.Load(listedRows())
@@ -153,13 +155,13 @@ func (s *listedStore) saveRecordsOnly() {
 
 // read reads the whole order in a snapshot, after which it calls meanwhile. It reports whether the order is complete, and
 // whether it has exactly the right keys.
-func (s *listedStore) read(backward, build bool, meanwhile func()) (complete, right bool) {
+func (s *listedStore) read(backward bool, meanwhile func()) (complete, right bool) {
 	want := slices.SortedFunc(maps.Keys(s.present), func(a, b place) int { return cmp.Or(cmp.Compare(a.key, b.key), cmp.Compare(a.shard, b.shard)) })
 	if backward {
 		slices.Reverse(want)
 	}
 	var got []place
-	m := storage.Merge{Prefix: []byte("k"), Ranges: []storage.KeyRange{{From: []byte("k"), To: []byte("l")}}, Limit: math.MaxInt, Backward: backward, Build: build}
+	m := storage.Merge{Prefix: []byte("k"), Ranges: []storage.KeyRange{{From: []byte("k"), To: []byte("l")}}, Limit: math.MaxInt, Backward: backward}
 	err := Reader(func(from func(*DB) error) error { return from(s.DB) }).Isolate(s.t.Context(), func(ctx context.Context) error {
 		meanwhile()
 		return Merge(ctx, m, func(_ int, shard uint32, key, _ []byte) bool {
@@ -176,7 +178,7 @@ func (s *listedStore) read(backward, build bool, meanwhile func()) (complete, ri
 
 func (s *listedStore) want(complete, right bool) {
 	s.t.Helper()
-	if c, r := s.read(false, false, func() {}); c != complete || r != right {
+	if c, r := s.read(false, func() {}); c != complete || r != right {
 		s.t.Fatalf("the order is complete: %t, and right: %t; want %t and %t", c, r, complete, right)
 	}
 }
@@ -186,9 +188,10 @@ func (s *listedStore) pass(d time.Duration) {
 	synctest.Wait()
 }
 
-// build asks for the order, and lets some time pass.
+// build restarts the store with the order, and lets some time pass.
 func (s *listedStore) build(d time.Duration) {
-	s.read(false, true, func() {})
+	s.orders = [][]byte{[]byte("k")}
+	s.restart()
 	s.pass(d)
 }
 
@@ -224,11 +227,13 @@ func TestMergedOrderIsNeverWrong(t *testing.T) {
 					s.put(place{key, random.Uint32N(listedShards)}, random.IntN(4) > 0)
 				}
 			}
+			s.build(0)
 			completeReads := 0
 			for step := range 200 {
 				change()
 				switch random.IntN(30) {
-				case 0:
+				case 0, 9:
+					s.orders = [][][]byte{nil, {[]byte("k")}, {[]byte("l"), []byte("k")}}[random.IntN(3)]
 					s.restart()
 				case 1:
 					s.saveRecordsOnly()
@@ -243,7 +248,7 @@ func TestMergedOrderIsNeverWrong(t *testing.T) {
 				default:
 					s.pass(piecePause)
 				}
-				complete, right := s.read(random.IntN(2) == 0, true, []func(){change, s.save}[random.IntN(8)/7])
+				complete, right := s.read(random.IntN(2) == 0, []func(){change, s.save}[random.IntN(8)/7])
 				if complete != right {
 					s.t.Fatalf("the order is wrong in step %d", step)
 				}
@@ -258,35 +263,72 @@ func TestMergedOrderIsNeverWrong(t *testing.T) {
 	}
 }
 
-func TestOnlyWantedOrdersAreKept(t *testing.T) {
+func TestANewPrefixNeedsNoBuild(t *testing.T) {
 	t.Parallel()
 	withListedStore(t, func(s *listedStore) {
-		s.put(place{"other", 0}, true)
-		s.fill()
-		s.want(false, false)
-		s.pass(time.Minute)
-		if n := s.entries(); n != 0 {
-			s.t.Errorf("%d entries were built unasked", n)
+		for shard := range uint32(listedShards) {
+			s.put(place{[]string{"j", "l"}[shard%2], shard}, true)
 		}
-		s.build(time.Second)
-		s.put(place{"others", 0}, true)
 		s.save()
-		s.restart()
+		s.put(place{"k in the log", 1}, true)
+		s.orders = [][]byte{[]byte("k")}
+		s.crash()
+		s.open(func(d *DB) error {
+			d.o.Room = func() float64 { return 0 } // no build can run
+			return d.Pin()
+		})
+		s.want(true, true)
+		s.fill()
 		s.want(true, true)
 		if n := s.entries(); n != len(s.present) {
 			s.t.Errorf("the order has %d entries, want %d", n, len(s.present))
 		}
-		o := s.merged.all[0]
+	})
+}
+
+func TestOneRecordInAnyShardNeedsABuild(t *testing.T) {
+	t.Parallel()
+	for shard := range uint32(listedShards) {
+		withListedStore(t, func(s *listedStore) {
+			s.put(place{"j", shard}, true)
+			s.put(place{"k", shard}, true)
+			s.put(place{"l", 0}, true)
+			s.save()
+			s.build(time.Second)
+			s.want(true, true)
+		})
+	}
+}
+
+func TestAnOpeningMaintainsOrdersThatItDoesNotName(t *testing.T) {
+	t.Parallel()
+	withListedStore(t, func(s *listedStore) {
+		s.build(0)
+		s.orders = nil
+		s.restart()
+		s.fill()
+		s.restart()
+		s.want(true, true)
+	})
+}
+
+// TestBuildEndsBesideConstantWrites runs slow checkpoints one after another, while writes are paced.
+func TestBuildEndsBesideConstantWrites(t *testing.T) {
+	t.Parallel()
+	withListedStore(t, func(s *listedStore) {
+		s.fill()
+		s.build(0)
 		s.check(s.betweenCheckpoints(s.t.Context(), func() error {
-			o.read.Store(false)
-			o.ReadAt -= unreadAfter.Milliseconds()
+			s.o.Written = func() { time.Sleep(time.Second) }
 			return nil
 		}))
-		s.pass(2 * scrubDelay)
-		s.want(false, false)
-		if n := s.entries(); n != 0 {
-			s.t.Errorf("%d entries are left of an order that nobody reads", n)
+		for i := range 30 {
+			s.put(place{fmt.Sprint("k", i), 0}, true)
+			s.freeze()
+			s.backlog.sublevels.Store(l0PacedSublevels)
 		}
+		s.want(true, true)
+		s.save()
 	})
 }
 

@@ -51,7 +51,7 @@ export const call = (method, request, patience) => node(patience).post(`./quern.
 // a long request can finish, and the user learns at once if an index is not ready.
 export async function query(method, request, signal) {
   const response = await fetch(`../quern.v1.${method}`, {
-    method: "POST", headers: { ...headers(), "Content-Type": "application/json", "Quern-Incidental": "1" }, body: JSON.stringify(request), signal,
+    method: "POST", headers: { ...headers(), "Content-Type": "application/json" }, body: JSON.stringify(request), signal,
   });
   const text = await response.text();
   if (response.ok) return JSON.parse(text);
