@@ -181,10 +181,11 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "streams and request bodies have nearly used up the memory for clients of {{ $labels.instance }}"
+          summary: "streams, requests and unread replies have nearly used up the memory for clients of {{ $labels.instance }}"
           description: >-
-            New streams are refused first, and then large requests. Give the node more memory, or spread the clients over
-            more nodes. If quern_server_watches is low, stop the clients that stall in their uploads.
+            New streams and large reads are refused first, and then large requests. Give the node more memory, or spread
+            the clients over more nodes. If quern_server_watches is low, stop the clients that stall in their uploads or
+            read slowly.
 
       - alert: QuernMessagesKept
         expr: >-

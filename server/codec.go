@@ -53,18 +53,17 @@ type grpcCodec struct {
 
 // Marshal implements encoding.CodecV2.
 func (c grpcCodec) Marshal(v any) (mem.BufferSlice, error) {
-	if m, ok := v.(*rawMessage); ok {
+	switch m := v.(type) {
+	case *rawMessage:
 		return mem.BufferSlice{mem.SliceBuffer(m.bytes)}, nil
-	}
-	m, ok := v.(*sharedMessage)
-	if !ok {
+	case *countedMessage:
+		return m.marshal(c)
+	case *sharedMessage:
+		b, err := m.Event.Encoded("proto", proto.Marshal)
+		return mem.BufferSlice{mem.SliceBuffer(b)}, err
+	default:
 		return c.GRPCCodec.Marshal(v)
 	}
-	b, err := m.Event.Encoded("proto", proto.Marshal)
-	if err != nil {
-		return nil, err
-	}
-	return mem.BufferSlice{mem.SliceBuffer(b)}, nil
 }
 
 // Unmarshal implements encoding.CodecV2.

@@ -158,20 +158,27 @@ func (c *core) serveOwnKind(write, watch *admit.Endpoint, stream grpc.ServerStre
 	}
 	if read := c.watchRPCs[procedure]; read != "" {
 		q := &quernv1.GrainServiceWatchRequest{Key: key, Kind: kind, Method: read, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO}
-		return c.watchReplies(ctx, watch, remoteAddr(ctx), q, func(reply []byte) error { return stream.SendMsg(&rawMessage{reply}) })
+		send := countedSend(stream)
+		return c.watchReplies(ctx, watch, remoteAddr(ctx), q, func(reply []byte) error { return send(&rawMessage{reply}) })
 	}
 	idempotencyKey, err := wire.IdempotencyKey(md, wire.HeaderIdempotencyKey, nil)
 	if err != nil {
 		return write.Transport.Fail(ctx, err)
 	}
-	out, failed := submit(ctx, c, write, &quernv1.GrainCommand{
+	command := &quernv1.GrainCommand{
 		Key: key, IdempotencyKey: idempotencyKey,
 		Kind: kind, Method: method, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO,
-	})
+	}
+	sendUncompressed(ctx)
+	out, failed := submit(ctx, c, write, command)
 	if failed != nil {
 		return failed
 	}
-	return stream.SendMsg(&rawMessage{out.GetReply()})
+	reply, failed := countReply(ctx, write, &rawMessage{out.GetReply()}, c.control.ReadsOnly(command))
+	if failed != nil {
+		return failed
+	}
+	return stream.SendMsg(reply)
 }
 
 // reflected adds the services of user-defined kinds to the services that reflection lists, provided

@@ -98,6 +98,7 @@ func (s *Server) newGRPC(lis *listen.Listener) *grpc.Server {
 }
 
 func grpcMethod[Q, R any, PQ stream.Message[Q]](c *core, e *admit.Endpoint, call unaryFunc[Q, R]) grpc.MethodDesc {
+	small, onlyReads := hasSmallReplies(e.Method), admit.OnlyReads(e.Method)
 	return grpc.MethodDesc{
 		MethodName: e.Method.Name,
 		Handler: func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
@@ -111,7 +112,16 @@ func grpcMethod[Q, R any, PQ stream.Message[Q]](c *core, e *admit.Endpoint, call
 					return nil, e.Transport.Fail(ctx, wrong)
 				}
 			}
-			return call(ctx, c, e, in)
+			if small {
+				return call(ctx, c, e, in)
+			}
+			sendUncompressed(ctx)
+			out, err := call(ctx, c, e, in)
+			if err != nil {
+				return nil, err
+			}
+			command, isCommand := any(in).(*quernv1.GrainCommand)
+			return countReply(ctx, e, out, onlyReads || (isCommand && c.control.ReadsOnly(command)))
 		},
 	}
 }
@@ -138,6 +148,9 @@ func (c *core) admitGRPC(ctx context.Context, e *admit.Endpoint, recv func() (si
 	use := c.control.UseOf(ctx, e.Method.Procedure)
 	if refused := memory.Take(use, listen.RequestBytes); refused != nil {
 		return 0, e.Refuse(ctx, refused)
+	}
+	if use == listen.Always {
+		listen.OutflowOf(ctx).Spare()
 	}
 	inflow := listen.InfoOf(ctx).Inflow
 	request := &listen.Request{End: func(why *failure.Error) bool { return endWaitingCall(ctx, why) }}

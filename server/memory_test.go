@@ -152,7 +152,7 @@ func TestClientsStayWithinTheirMemory(t *testing.T) {
 				return reasonOf(err)
 			}
 		}},
-		"gRPC upload": {20, "code = ResourceExhausted desc = streams and request bodies", func(c *crowd) func() string {
+		"gRPC upload": {20, "code = ResourceExhausted desc = streams, requests", func(c *crowd) func() string {
 			client := quernv1.NewGrainServiceClient(c.grpc(func(conn net.Conn) net.Conn { return &stalling{Conn: conn} }))
 			return func() string {
 				_, err := client.Write(c.t.Context(), &quernv1.GrainCommand{Request: []byte(upload)})

@@ -131,6 +131,7 @@ func (s *Server) grpcStream(lis *listen.Listener) grpc.StreamDesc {
 				return wire.Status(refused).Err()
 			}
 			defer s.cfg.Memory.Release(listen.ConnBytes)
+			sendUncompressed(call.Context())
 			inflow := listen.InfoOf(call.Context()).Inflow
 			return s.streams.Serve(&grpcFrames{ServerStream: call, lis: lis, inflow: inflow, log: s.cfg.Logger})
 		},
@@ -148,7 +149,7 @@ type grpcFrames struct {
 
 // Send implements wire.Stream.
 func (f *grpcFrames) Send(b []byte) error {
-	if err := f.SendMsg(wire.NewGRPCFrame(b)); err != nil {
+	if err := f.SendMsg(countMessage(f.Context(), wire.NewGRPCFrame(b), len(b))); err != nil {
 		return fmt.Errorf("server: send a frame: %w", err)
 	}
 	return nil

@@ -88,7 +88,7 @@ func grpcWatch[Q any, PQ watchRequest[Q]](c *core, e *admit.Endpoint, run web.Wa
 			if err != nil {
 				return err
 			}
-			return run(call.Context(), e, remoteAddr(call.Context()), in, call.SendMsg)
+			return run(call.Context(), e, remoteAddr(call.Context()), in, countedSend(call))
 		},
 	}
 }
@@ -136,14 +136,18 @@ var liveMethods = []binding{
 var watchRead = &handles.Method{Kind: "grain", Name: "Watch", Procedure: quernv1.GrainService_Watch_FullMethodName}
 
 func serveWatchRead(ctx context.Context, c *core, in *quernv1.GrainServiceWatchRequest, to *watcher) error {
-	return invoke.WatchRead(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Delivering(ctx, func(u *invoke.Update) error {
+	polls := admit.NewPolls(ctx, c.cfg.Backend)
+	defer polls.Release()
+	return invoke.WatchRead(ctx, polls, in, c.cfg.Heartbeat, web.Delivering(ctx, func(u *invoke.Update) error {
 		to.announce(ctx, u.Origin)
 		return to.send(&quernv1.GrainServiceWatchResponse{Reply: u.Reply, Heartbeat: u.Heartbeat})
 	}))
 }
 
 func serveFollow(ctx context.Context, c *core, in *quernv1.GrainServiceFollowRequest, to *watcher) error {
-	return invoke.FollowFeed(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Delivering(ctx, func(u *invoke.Update) error {
+	polls := admit.NewPolls(ctx, c.cfg.Backend)
+	defer polls.Release()
+	return invoke.FollowFeed(ctx, polls, in, c.cfg.Heartbeat, web.Delivering(ctx, func(u *invoke.Update) error {
 		to.announce(ctx, u.Origin)
 		return to.send(followResponse(u))
 	}))

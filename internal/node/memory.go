@@ -7,8 +7,8 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// ClientMemory returns the quarter of the process's memory that is for connections, requests and watches, or nil if
-// the size of the memory is unknown. The nodes of a process and the program's own routes share it.
+// ClientMemory returns the quarter of the process's memory that is for connections, requests, replies and watches, or nil
+// if the size of the memory is unknown. The nodes of a process and the program's own routes share it.
 func ClientMemory() *server.Memory { return processMemory() }
 
 var processMemory = sync.OnceValue(func() *server.Memory {

@@ -53,7 +53,7 @@ func overloadFindings(o *actors.Overload) (found findings) {
 // clientFindings reports that the memory for clients is nearly used up.
 func clientFindings(used, limit int64) (found findings) {
 	if limit > 0 && float64(used) > problem.ClientMemoryFull.Share*float64(limit) {
-		found.add(problem.ClientMemoryFull, "streams and request bodies use %d of %d MiB: new streams are refused first, and then large requests", used>>20, limit>>20)
+		found.add(problem.ClientMemoryFull, "streams, requests and unread replies use %d of %d MiB: new streams and large reads are refused first, and then large requests", used>>20, limit>>20)
 	}
 	return found
 }

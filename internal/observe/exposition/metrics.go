@@ -7,8 +7,8 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_server_calls_in_flight", "", "calls in progress"},
 	{"quern_server_connections", "transport", "open connections"},
 	{"quern_server_watches", "", "open watches"},
-	{"quern_server_memory_bytes", "", "estimated memory of connections, request bodies and watches"},
-	{"quern_server_memory_limit_bytes", "", "the limit for the memory of connections, request bodies and watches"},
+	{"quern_server_memory_bytes", "", "estimated memory of connections, request bodies, unread replies and watches"},
+	{"quern_server_memory_limit_bytes", "", "the limit for the memory of connections, request bodies, unread replies and watches"},
 
 	{"quern_method_runs_total", "kind, method, source, outcome", "runs of the handlers and tasks of your own kinds; `outcome` is `ok`, `refused` or `failed`"},
 	{"quern_method_handler_seconds", "kind, method, source, slow", "sampled histogram of the time in the handler; `slow` is `true` for slow handlers and attempts of tasks"},

@@ -303,16 +303,16 @@ var (
 	ClientMemoryFull = alerting(Condition{
 		Urgent: true,
 		Remedy: "Give the node more memory, or spread the clients over more nodes. If quern_server_watches is low, stop the clients that stall in " +
-			"their uploads.",
+			"their uploads or read slowly.",
 		Share: 0.7, // of the memory for clients; above it, a node soon refuses watches
 		Alert: Alert{
 			Name:    "QuernClientMemoryFull",
 			Expr:    "quern_server_memory_bytes > $share * quern_server_memory_limit_bytes",
 			For:     "1m",
 			Page:    true,
-			Summary: "streams and request bodies have nearly used up the memory for clients of {{ $labels.instance }}",
-			Description: "New streams are refused first, and then large requests. Give the node more memory, or spread the clients over more nodes. If " +
-				"quern_server_watches is low, stop the clients that stall in their uploads.",
+			Summary: "streams, requests and unread replies have nearly used up the memory for clients of {{ $labels.instance }}",
+			Description: "New streams and large reads are refused first, and then large requests. Give the node more memory, or spread the clients over more nodes. If " +
+				"quern_server_watches is low, stop the clients that stall in their uploads or read slowly.",
 		},
 	})
 

@@ -132,7 +132,7 @@ func TestIdleStreamsAndStalledUploadsFitInMemory(t *testing.T) {
 	n := serveTenants(t, "GOMEMLIMIT=128MiB")
 	streams := occupy(t, n.HTTP, 5000, 3000, stream)
 	uploads := occupy(t, n.HTTP, 300, 200, upload+strings.Repeat(" ", 999_999))
-	awaitProblem(t, n, "streams and request bodies use")
+	awaitProblem(t, n, "streams, requests and unread replies use")
 	peak := peakMemory(t, n.PID)
 	t.Logf("%d streams and %d uploads were refused, and the peak was %d of %d MiB", streams.Load(), uploads.Load(), peak, memory)
 	if peak > memory || streams.Load() > 4500 {

@@ -24,8 +24,9 @@ type Info struct {
 	// User holds only the first of the names, which is the client's user if the node has no access
 	// file. The field is nil if there is no such name.
 	User *callinfo.Info
-	// Inflow is nil on the HTTP listener, and if memory has no limit.
-	Inflow *Inflow
+	// Inflow and outflow are nil on the HTTP listener, and if memory has no limit.
+	Inflow  *Inflow
+	outflow *Outflow
 }
 
 // describe returns i for a connection to the gRPC listener.
@@ -34,7 +35,7 @@ func (c *conn) describe(i *Info) *Info {
 		return i
 	}
 	own := *i
-	own.Inflow = c.inflow
+	own.Inflow, own.outflow = c.inflow, c.outflow
 	return &own
 }
 

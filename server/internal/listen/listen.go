@@ -100,6 +100,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 			counted.tcp, _ = c.(*net.TCPConn)
 			if m := l.cfg.Memory; m != nil {
 				counted.inflow = &Inflow{memory: m, maxMessage: int64(l.cfg.MaxGRPCMessage), use: Call}
+				counted.outflow = m.NewOutflow(counted)
 			}
 			l.conns.Store(counted, nil)
 			return counted, nil
@@ -156,8 +157,9 @@ type conn struct {
 	tcp  *net.TCPConn // nil if Config.Bind uses another network
 	of   *Listener
 	once sync.Once
-	// inflow is nil if memory has no limit.
-	inflow *Inflow
+	// inflow and outflow are nil if memory has no limit.
+	inflow  *Inflow
+	outflow *Outflow
 
 	ready *readyReader // created by the first call to ReadOnReady
 	// trying is normally zero. If it is set to a file descriptor plus one, Read does a
@@ -167,6 +169,8 @@ type conn struct {
 	peeked []byte
 	// taken is true once the connection has been taken away from the gRPC server.
 	taken atomic.Bool
+	// interrupted is true while the last deadline that SetWriteDeadline has got was in the past.
+	interrupted atomic.Bool
 }
 
 // Read implements net.Conn.
@@ -203,21 +207,30 @@ func (c *conn) SetDeadline(t time.Time) error {
 	return c.Conn.SetDeadline(t)
 }
 
+// SetWriteDeadline implements net.Conn. A deadline in the past also fails the later writes, although those set their own.
+func (c *conn) SetWriteDeadline(t time.Time) error {
+	c.interrupted.Store(!t.IsZero() && time.Until(t) < 0)
+	return c.Conn.SetWriteDeadline(t)
+}
+
 // Write implements net.Conn. It closes the connection if the client reads nothing for the
 // listener's WriteTimeout. Returning an error is not enough, because the gRPC and HTTP servers
 // would keep reading from the connection.
 func (c *conn) Write(p []byte) (n int, err error) {
 	if c.taken.Load() { // the stream sets its own deadlines
-		return c.Conn.Write(p)
+		return c.write(p)
 	}
 	for {
 		chunk := p[n:min(len(p), n+WriteChunk)]
 		if c.of.cfg.WriteTimeout > 0 {
-			if err := c.SetWriteDeadline(time.Now().Add(c.of.cfg.WriteTimeout)); err != nil {
+			if err := c.Conn.SetWriteDeadline(time.Now().Add(c.of.cfg.WriteTimeout)); err != nil {
 				return n, err
 			}
 		}
-		m, err := c.Conn.Write(chunk)
+		if c.interrupted.Load() { // is read after the deadline was set, which may have replaced the past one
+			return n, os.ErrDeadlineExceeded
+		}
+		m, err := c.write(chunk)
 		n += m
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			_ = c.Close()
@@ -226,6 +239,23 @@ func (c *conn) Write(p []byte) (n int, err error) {
 			return n, err
 		}
 	}
+}
+
+// write writes to the network. A short write is no progress, because it may be a ping beside replies that are stuck.
+func (c *conn) write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	if n > SmallReply {
+		c.outflow.Progress()
+	}
+	return n, err
+}
+
+// Disconnect implements Client.
+func (c *conn) Disconnect() {
+	if c.of.warnings.Allow() {
+		c.of.cfg.Logger.Warn("disconnected a slow client, because its unread replies take memory that others need", slog.String("peer", c.RemoteAddr().String()))
+	}
+	_ = c.Close()
 }
 
 // CloseWrite closes the sending side of the connection. net/http calls CloseWrite to end a
@@ -243,6 +273,7 @@ func (c *conn) Close() error {
 	c.once.Do(func() {
 		c.of.leave()
 		c.inflow.close()
+		c.outflow.Close()
 		c.of.conns.Delete(c)
 	})
 	return c.Conn.Close()

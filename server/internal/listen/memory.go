@@ -43,18 +43,19 @@ func (u Use) ForBody(size int64) Use {
 	return u
 }
 
-// Memory limits the memory of a node's connections, requests and watches. A nil Memory has no limit.
+// Memory limits the memory of a node's connections, requests, replies and watches. A nil Memory has no limit.
 // The methods may be called concurrently.
 type Memory struct {
 	limit int64
 	full  *failure.Error
 	taken atomic.Int64
 	conns atomic.Int64 // the number of open connections
+	out   outflows
 }
 
 // NewMemory returns a Memory with a limit in bytes, which must be positive.
 func NewMemory(limit int64) *Memory {
-	const text = "streams and request bodies have used up this node's memory for clients: limit %d MiB; try again later, or at another node"
+	const text = "streams, requests and unread replies have used up this node's memory for clients: limit %d MiB; try again later, or at another node"
 	return &Memory{limit: limit, full: failure.New(failure.Overloaded, text, limit>>20).After(time.Second)}
 }
 
@@ -68,7 +69,9 @@ func (m *Memory) Limit() int64 { return m.limit }
 // Short reports whether new watches are being refused.
 func (m *Memory) Short() bool { return m != nil && m.Used()+WatchBytes > m.limitOf(Watch) }
 
-func (m *Memory) limitOf(u Use) int64 { return m.limit / 8 * int64(u) }
+func (m *Memory) limitOf(u Use) int64 { return m.eighths(int64(u)) }
+
+func (m *Memory) eighths(n int64) int64 { return m.limit / 8 * n }
 
 // Take reserves memory, or returns the reason why it cannot. The caller must pass the bytes to Release later.
 func (m *Memory) Take(u Use, bytes int64) *failure.Error {
@@ -79,6 +82,7 @@ func (m *Memory) Take(u Use, bytes int64) *failure.Error {
 	if u == Always || m.Used() <= m.limitOf(u) {
 		return nil
 	}
+	m.out.makeRoom(m.Used() - m.limitOf(u))
 	m.taken.Add(-bytes)
 	return m.full
 }

@@ -148,6 +148,9 @@ type takenConn struct {
 	counted *conn
 }
 
+// Write implements net.Conn.
+func (c takenConn) Write(p []byte) (int, error) { return c.counted.write(p) }
+
 // Close implements net.Conn.
 func (c takenConn) Close() error { return c.counted.Close() }
 
@@ -157,6 +160,9 @@ type takenOther struct {
 
 	counted *conn
 }
+
+// Write implements net.Conn.
+func (c takenOther) Write(p []byte) (int, error) { return c.counted.write(p) }
 
 // Close implements net.Conn.
 func (c takenOther) Close() error { return c.counted.Close() }

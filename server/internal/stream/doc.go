@@ -4,6 +4,7 @@
 // A stream decodes, authorizes and admits each operation and batch, submits it to the [Backend] without
 // a goroutine of its own, and combines the replies into frames. It stops reading while its client has
 // too many operations or bytes in flight, so a client that does not read costs bounded memory.
+// Its replies also count against the memory of the node (replies.go).
 //
 // Work reaches the backend in one of two forms: as a command of a batch (batch.go), or as a single
 // operation (submit.go). A command that has to wait becomes a single operation (deferred.go). An

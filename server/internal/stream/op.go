@@ -25,12 +25,13 @@ import (
 
 // Method describes a method that can be called on a stream.
 type Method struct {
-	method  *handles.Method
-	need    *access.Need
-	audit   *access.Audit // nil if the calls are not logged
-	metrics *admit.Metrics
-	large   bool      // the method's replies can be large
-	calls   sync.Pool // holds *operation values
+	method    *handles.Method
+	need      *access.Need
+	audit     *access.Audit // nil if the calls are not logged
+	metrics   *admit.Metrics
+	large     bool      // the method's replies can be large
+	onlyReads bool      // see admit.OnlyReads
+	calls     sync.Pool // holds *operation values
 	// newRequest returns an empty request.
 	newRequest func() proto.Message
 }
@@ -73,7 +74,7 @@ type Message[M any] interface {
 // NewMethod returns the Method for m, with request type Q and reply type R.
 func NewMethod[Q, R any, PQ Message[Q], PR Message[R]](m *handles.Method, set *metrics.Set) *Method {
 	spec := &Method{method: m, need: access.NeedOf(m.Procedure), metrics: admit.NewMetrics(set, "stream", m)}
-	spec.audit = access.AuditOf(m.Procedure)
+	spec.audit, spec.onlyReads = access.AuditOf(m.Procedure), admit.OnlyReads(m)
 	if m == op.Hold { // see operation.decode
 		spec.need = access.Forwarded
 	}
@@ -300,7 +301,14 @@ func (o *operation) answer(err error) {
 	}
 	s.origin(&o.op.Origin)
 	start := len(s.out.replies)
-	if e == nil && (!poll || !s.deferPoll(o)) {
+	deferred := e == nil && poll && s.deferPoll(o)
+	if e == nil && !deferred {
+		e = o.reserveReply()
+		if e != nil {
+			o.spec.metrics.Fail(e.Reason)
+		}
+	}
+	if e == nil && !deferred {
 		s.seal()
 		start = len(s.out.replies)
 		var encodeErr error

@@ -31,6 +31,7 @@ func (s *stream) Node(name string) error {
 	s.noteForwarder()
 	if s.betweenNodes() {
 		listen.InfoOf(s.frames.Context()).Inflow.Promote(listen.Always)
+		s.outflow.Spare()
 	}
 	return nil
 }

@@ -105,4 +105,7 @@ func (s *stream) resumePolls() {
 	if len(p.deferred) == 0 || s.ended {
 		p.deferred, p.bytes = nil, 0
 	}
+	if !s.ended {
+		s.countReplies()
+	}
 }

@@ -183,6 +183,9 @@ func (s *stream) answeredSome(n, bytes int) {
 	s.bytes -= bytes
 	if s.ended {
 		s.out, s.sealed = outgoing{}, nil
+		s.outflow.Release(s.takeCounted())
+	} else {
+		s.countReplies()
 	}
 	wake := !s.corked && !s.sending
 	s.mu.Unlock()

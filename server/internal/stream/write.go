@@ -132,6 +132,7 @@ func (s *stream) flush() error {
 	sealed, sent := s.sealed, s.unsent
 	last := s.out.take(s.buffer[:0])
 	s.sealed = nil
+	held := s.takeCounted()
 	s.mu.Unlock()
 	s.buffer = last
 	if cap(last) > keptBuffer {
@@ -146,6 +147,7 @@ func (s *stream) flush() error {
 	if err == nil {
 		err = s.send(last)
 	}
+	s.outflow.Release(held)
 	s.mu.Lock()
 	s.unsent -= sent
 	s.sending = false

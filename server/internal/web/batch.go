@@ -122,7 +122,7 @@ func (b *batcher) serve(w http.ResponseWriter, r *http.Request) *failure.Error {
 func (b *batcher) start(r *http.Request, calls []call, results *resultStream) {
 	admitted := &collector{started: make(chan struct{}), expected: len(calls)}
 	batch := r.WithContext(context.WithValue(r.Context(), collectorKey{}, admitted))
-	serve := b.serverOf(batch)
+	serve, outflow := b.serverOf(batch), listen.OutflowOf(r.Context())
 	all := make([]result, len(calls))
 	var started atomic.Int32 // makes the calls start in their order, whichever goroutine runs first
 	runNext := func() {
@@ -131,7 +131,7 @@ func (b *batcher) start(r *http.Request, calls []call, results *resultStream) {
 			close(admitted.started)
 		}
 		c, out := &calls[index], &all[index]
-		out.index, out.memory = index, b.memory
+		out.index, out.outflow = index, outflow
 		results.record(out, batch, func() {
 			if wrong := c.check(); wrong != nil {
 				writeBatchError(out, c.request(batch), wrong)

@@ -160,9 +160,6 @@ func (c *call) request(batch *http.Request) *http.Request {
 	return r
 }
 
-// smallResult is the size up to which callBytes covers a response.
-const smallResult = 2 << 10
-
 // resultHeaders are the headers of a response that its line repeats.
 var resultHeaders = []string{"Retry-After", "Location", httpCookies}
 
@@ -174,8 +171,8 @@ type result struct {
 	status int
 	body   []byte
 
-	memory *listen.Memory
-	taken  int64
+	outflow *listen.Outflow // of the batch
+	held    int64
 	// dropped is set if there was no memory for the body.
 	dropped *failure.Error
 }
@@ -198,11 +195,11 @@ func (res *result) WriteHeader(status int) {
 // Write implements http.ResponseWriter.
 func (res *result) Write(p []byte) (int, error) {
 	res.WriteHeader(http.StatusOK)
-	if size := int64(len(res.body) + len(p)); size > smallResult && res.dropped == nil {
-		needed := bodyCopies*size - res.taken
-		res.dropped = res.memory.Take(listen.Call.ForBody(size), needed)
+	if size := len(res.body) + len(p); size > listen.SmallReply && res.dropped == nil {
+		needed := bodyCopies*size - int(res.held)
+		res.dropped = res.outflow.CheckAdd(needed)
 		if res.dropped == nil {
-			res.taken += needed
+			res.held += res.outflow.Add(needed)
 		}
 	}
 	if res.dropped != nil {
@@ -212,10 +209,16 @@ func (res *result) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// adopt writes a whole reply, and takes over the memory that has been reserved for it.
+func (res *result) adopt(reply []byte, held int64) {
+	res.held = held
+	_, _ = res.Write(reply) // the batcher reports a reply that it has dropped
+}
+
 // reset discards the response, and frees its memory. It keeps the headers.
 func (res *result) reset() {
-	res.memory.Release(res.taken)
-	*res = result{index: res.index, header: res.header, memory: res.memory}
+	res.outflow.Release(res.held)
+	*res = result{index: res.index, header: res.header, outflow: res.outflow}
 }
 
 // writeLine writes the line of a call that has finished. A body that is JSON comes last, so

@@ -10,6 +10,7 @@
 // A batcher stands in front of the routes, or of a program's whole site, and turns a batch of calls into ordinary
 // requests. The calls are admitted one by one, and reach the shards together; see [Submitter].
 //
+// Every response passes through a countedResponse, which counts it against the memory until its client has read it.
 // Every watch writes through a responseStream, which ends the response of a client that stops reading.
 //
 // Most tests need a server or a node. They are in package server (events_test.go, http_test.go, json_test.go,

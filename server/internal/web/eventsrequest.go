@@ -189,11 +189,13 @@ type eventSink interface {
 
 // serve sends the feed's entries, or the read method's replies if the kind has no such feed.
 func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) error {
+	polls := admit.NewPolls(ctx, rt.cfg.Invoker)
+	defer polls.Release()
 	var noFeed *failure.Error
 	if q.follow != nil && (q.watch == nil || rt.cfg.Watches == nil || !rt.cfg.Watches(q.watch.GetKind(), q.watch.GetMethod())) {
 		err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.follow), func(ctx context.Context) error {
 			return q.poll(ctx, rt.cfg.Heartbeat, to.sendEntries, func(ctx context.Context, idle time.Duration, each sendUpdate) error {
-				return invoke.FollowFeed(ctx, rt.cfg.Invoker, q.follow, idle, each)
+				return invoke.FollowFeed(ctx, polls, q.follow, idle, each)
 			})
 		})
 		if noFeed = unknownName(err); noFeed == nil || q.watch == nil || to.hasBegun() {
@@ -202,7 +204,7 @@ func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) err
 	}
 	err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.watch), func(ctx context.Context) error {
 		return q.poll(ctx, rt.cfg.Heartbeat, to.sendReply, func(ctx context.Context, idle time.Duration, each sendUpdate) error {
-			return invoke.WatchRead(ctx, rt.cfg.Invoker, q.watch, idle, each)
+			return invoke.WatchRead(ctx, polls, q.watch, idle, each)
 		})
 	})
 	if noMethod := unknownName(err); noMethod != nil && noFeed != nil {

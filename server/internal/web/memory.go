@@ -47,7 +47,7 @@ func withMemory(w http.ResponseWriter, r *http.Request, memory *listen.Memory, u
 		defer body.release()
 		r.Body = body
 	}
-	next.ServeHTTP(w, r)
+	serveCounted(w, r, memory, next)
 	return nil
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/listen"
 )
 
 // Clients in any language can call user-defined kinds through the stubs generated for their own
@@ -106,7 +107,16 @@ func (c *ownCalls) run(ctx context.Context, e *admit.Endpoint, to *calledGrain, 
 	if err != nil {
 		return nil, err
 	}
-	return out.GetReply(), nil
+	reply = out.GetReply()
+	if len(reply) <= listen.LargeReply || !c.routes.cfg.Control.ReadsOnly(command) {
+		return reply, nil
+	}
+	var refused *failure.Error
+	to.held, refused = reserveReply(ctx, len(reply))
+	if refused != nil {
+		return nil, e.Refuse(ctx, refused)
+	}
+	return reply, nil
 }
 
 // ownKinds serves POST /Kind/Method as JSON, Connect or gRPC-Web, serves GET /Kind/name as server-sent
@@ -141,6 +151,7 @@ type calledGrain struct {
 	hasJSON              bool // the headers announce plain JSON that is not empty
 	err                  *failure.Error
 	reply                []byte         // not nil if the call has already run
+	held                 int64          // the memory that is reserved for the reply
 	writer               preparedWriter // zero unless the call is in plain JSON
 }
 

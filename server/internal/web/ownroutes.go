@@ -66,7 +66,7 @@ func serveRoute(w http.ResponseWriter, r *http.Request, memory *listen.Memory, r
 	admit.NoStream(r.Context())
 	refused := admit.TooLarge(maxJSONBytes)
 	if r.ContentLength <= maxJSONBytes {
-		serve := func(w http.ResponseWriter, r *http.Request) {
+		serve := func(w http.ResponseWriter, _ *http.Request) { // the caller reads the body from r, and not from a copy
 			body := &requestBody{request: r, memory: memory, maxBytes: maxJSONBytes}
 			defer body.release()
 			if unread := read(body); unread != nil {

@@ -115,15 +115,15 @@ func (c *ownCalls) direct(batch *http.Request) func(*result, *call) {
 	if needsConnect(sample.Header) || shared.err != nil || !isOwnKind(batch.URL.Path) || c.routes.needsPulse(sample) {
 		return nil
 	}
-	endpoint := c.write.Over(plainTransport{})
+	endpoint, memory := c.write.Over(plainTransport{}), c.routes.cfg.Control.Memory
 	return func(out *result, one *call) {
 		size := int64(len(one.Request))
 		taken := listen.RequestBytes + bodyCopies*size // as for a request
-		if refused := out.memory.Take(listen.Call.ForBody(size), taken); refused != nil {
+		if refused := memory.Take(listen.Call.ForBody(size), taken); refused != nil {
 			c.fail(out, one.request(batch), refused)
 			return
 		}
-		defer out.memory.Release(taken)
+		defer memory.Release(taken)
 
 		to := *shared
 		to.key, to.once = one.Key, one.IdempotencyKey
@@ -132,6 +132,6 @@ func (c *ownCalls) direct(batch *http.Request) func(*result, *call) {
 			c.fail(out, one.request(batch), err)
 			return
 		}
-		_, _ = out.Write(reply) // the batcher reports a reply that it has dropped
+		out.adopt(reply, to.held)
 	}
 }

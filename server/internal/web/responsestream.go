@@ -158,7 +158,7 @@ func (s *responseStream) finish() {
 	defer s.mu.Unlock()
 	s.timer.Stop()
 	if s.flushed && !s.interrupted && s.cfg.WriteTimeout > 0 {
-		s.setDeadline(s.cfg.WriteTimeout)
+		setDeadline(s.ResponseWriter, s.cfg.WriteTimeout)
 	}
 }
 
@@ -199,14 +199,15 @@ func (s *responseStream) interrupt() {
 		s.warn("the client has stopped reading, but cannot be disconnected; give the writer of each middleware an Unwrap method, and set HTTP2.WriteByteTimeout in the http.Server")
 	default:
 		s.interrupted = true
-		s.setDeadline(-time.Second)
+		setDeadline(s.ResponseWriter, -time.Second)
 		s.cancel(errUnread)
 		s.timer.Reset(stuckAfter)
 	}
 }
 
-func (s *responseStream) setDeadline(after time.Duration) {
-	_ = http.NewResponseController(innermost(s.ResponseWriter)).SetWriteDeadline(time.Now().Add(after))
+// setDeadline sets the deadline for writing a response, if the server's writer can be reached.
+func setDeadline(w http.ResponseWriter, after time.Duration) {
+	_ = http.NewResponseController(innermost(w)).SetWriteDeadline(time.Now().Add(after))
 }
 
 func (s *responseStream) warn(problem string) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/server/internal/listen"
 )
 
 // Neither a client nor a proxy can tell a call that waits from a connection that is dead. So a client may ask for a
@@ -44,7 +45,7 @@ func (rt *Routes) serveWithPulse(w http.ResponseWriter, r *http.Request, next ht
 	}
 	r = r.Clone(r.Context())
 	r.Header.Del("Accept-Encoding")
-	out := &result{header: w.Header().Clone(), memory: rt.cfg.Control.Memory}
+	out := &result{header: w.Header().Clone(), outflow: listen.OutflowOf(r.Context())}
 	results := newResultStream(w, 1)
 	go results.record(out, r, func() { next(out, r) })
 
