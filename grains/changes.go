@@ -61,7 +61,7 @@ const changesPerPage = 10_000
 
 // followChanges implements Changes. It passes each page and the addresses of its states to a function.
 func followChanges(ctx context.Context, to handles.Invoker, of Name, state stateType, after Cursor, each func(*quernv1.KeyServiceChangesResponse, []unsafe.Pointer) bool) error {
-	reader, err := newStateReader(of, state)
+	reader, err := stateReaderOf(of, state)
 	if err != nil {
 		return err
 	}

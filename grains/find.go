@@ -196,7 +196,7 @@ func (q *query) prepare() (*stateReader, error) {
 	if err := cmp.Or(q.index.check(), q.err); err != nil {
 		return nil, err
 	}
-	return newStateReader(q.index.of, q.state)
+	return stateReaderOf(q.index.of, q.state)
 }
 
 // check returns an error if the index, which may be nil, cannot be queried.

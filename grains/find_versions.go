@@ -90,7 +90,7 @@ func declaredVersionsOf(name Name) []*stateVersions {
 	return declaredVersions.of[name]
 }
 
-// stateReader decodes the states that a query returns.
+// stateReader decodes the states that a query returns. It never changes.
 type stateReader struct {
 	of     Name
 	states versions // has the upgrades that the program has declared for the type
@@ -100,7 +100,36 @@ type stateReader struct {
 	indexVersion uint32
 }
 
-func newStateReader(of Name, state stateType) (*stateReader, error) {
+// stateReaders has a *cachedReader for each readerKey, because the check of a type can take longer than a query.
+var stateReaders sync.Map
+
+type readerKey struct {
+	of     Name
+	goType reflect.Type
+}
+
+// cachedReader is valid while its kind has the same declarations.
+type cachedReader struct {
+	*stateReader
+
+	declared []*stateVersions
+}
+
+// stateReaderOf returns a reader that other queries share.
+func stateReaderOf(of Name, state stateType) (*stateReader, error) {
+	key, declared := readerKey{of, state.goType}, declaredVersionsOf(of)
+	found, _ := stateReaders.Load(key)
+	if cached, ok := found.(*cachedReader); ok && slices.Equal(cached.declared, declared) {
+		return cached.stateReader, nil
+	}
+	r, err := newStateReader(of, state, declared)
+	if err == nil {
+		stateReaders.Store(key, &cachedReader{r, declared})
+	}
+	return r, err
+}
+
+func newStateReader(of Name, state stateType, declared []*stateVersions) (*stateReader, error) {
 	form := newStateForm(state)
 	if len(form.problems) > 0 {
 		return nil, failure.New(failure.InvalidField, "the state of %s: %s", of, form.problems[0])
@@ -108,7 +137,7 @@ func newStateReader(of Name, state stateType) (*stateReader, error) {
 	r := &stateReader{of: of, states: newVersions(form.newCoder(), stateTerms)}
 	var latest *stateVersions
 	var asOld []uint32
-	for _, h := range declaredVersionsOf(of) {
+	for _, h := range declared {
 		if h.current == state.goType {
 			r.own = append(r.own, h.version)
 			if latest == nil || h.version > latest.version {
