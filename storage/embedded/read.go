@@ -98,6 +98,11 @@ func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) e
 	return s.reader(ctx).Isolate(ctx, read)
 }
 
+// Stamps implements storage.Stamper. It returns the same errors as Read.
+func (s *Store) Stamps(ctx context.Context, prefixes [][]byte) ([]storage.Stamp, error) {
+	return s.reader(ctx).Stamps(prefixes)
+}
+
 // Gather implements storage.Gatherer.
 func (*Store) Gather(ctx context.Context, key []byte, found func(shard uint32, value []byte)) error {
 	return states.Gather(ctx, key, found)

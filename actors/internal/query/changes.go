@@ -4,14 +4,17 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"time"
+	"unsafe"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/text/duration"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -77,6 +80,7 @@ func decodePlace(b []byte) (p place, ok bool) {
 
 // shardChanges is what one shard contributes to a page of changes.
 type shardChanges struct {
+	marker *storev1.Marker
 	// lineage changes if the shard loses commits; see storage.LineageKey. It is empty until an owner
 	// that tracks changes has stored it.
 	lineage string
@@ -85,10 +89,20 @@ type shardChanges struct {
 	// head is the shard's highest number before the entries were read, or 0 if it is below the follower's.
 	head uint64
 	hits []hit
+	// more is set if further entries may follow the hits.
+	more bool
 	// span is the first span that does not end below the follower's number, or nil.
 	span *record.Span
 	// delivered counts the hits that the page has.
 	delivered int
+}
+
+// quietShard is what a follower with the given number has found in a shard that had neither changes nor holds for it. That
+// stays true while the shard has the same stamp. It never changes.
+type quietShard struct {
+	stamp  storage.Stamp // from before the reads
+	number uint64
+	found  shardChanges
 }
 
 var errOtherStore = failure.New(failure.CursorAhead,
@@ -109,7 +123,7 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 	if err != nil {
 		return nil, err
 	}
-	limit, marked := recordsPerShard(int(in.GetLimit()), s.Shards), make(markers, s.Shards)
+	marked := make(markers, s.Shards)
 	shards, current, err := s.findAcknowledged(ctx, k.Name(), at, int(in.GetLimit()), marked)
 	if err != nil {
 		return nil, err
@@ -128,11 +142,14 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 	if stuck {
 		return nil, unbuilt
 	}
+	if err := s.readBacklogs(ctx, k.Name(), shards, int(in.GetLimit())); err != nil {
+		return nil, err
+	}
 	hits, err := s.readHits(ctx, k.Name(), interleave(shards, int(in.GetLimit())), nil, nil)
 	if err != nil {
 		return nil, err
 	}
-	complete := at.advance(shards, hits, limit)
+	complete := at.advance(shards, hits)
 	if complete {
 		at.since = now.UnixMilli()
 	}
@@ -175,12 +192,17 @@ func (s *Scanner) placeOf(c cursors, cursor string, now time.Time) (at place, st
 }
 
 // findChanges reads from each shard its marker, its lineage, its held grains, its highest number, up to limit
-// entries that follow the place, and the span of the place, in that order.
+// entries that follow the place, and the span of the place, in that order. It leaves out the shards that are known to be quiet.
 func (s *Scanner) findChanges(ctx context.Context, name string, at place, limit int, marked markers) ([]shardChanges, error) {
 	prefix, markerKey := record.AppendIndexPrefix(nil, name, kind.Changes), record.MarkerKey(name)
 	end, lineageKey := record.PrefixEnd(prefix), []byte{record.TableLineage}
 	held := record.AppendIndexPrefix(nil, name, kind.Held)
 	heldEnd, spansEnd := record.PrefixEnd(held), record.PrefixEnd(markerKey)
+	stamps, err := storage.Stamps(ctx, s.Records, [][]byte{prefix, held, markerKey, lineageKey}) // each probe lies within one of these
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		return nil, err
+	}
+	shards, memo := make([]shardChanges, s.Shards), s.memoOf(name)
 	// The probes of each shard, in order.
 	const (
 		ofMarker = iota
@@ -191,8 +213,12 @@ func (s *Scanner) findChanges(ctx context.Context, name string, at place, limit 
 		ofSpan
 		perShard
 	)
-	probes := make([]storage.Probe, 0, perShard*s.Shards)
+	var probes []storage.Probe
 	for shard, number := range at.numbers {
+		if last := memo.quiet[shard].Load(); last != nil && stamps != nil && last.stamp == stamps[shard] && last.number == number {
+			shards[shard] = last.found
+			continue
+		}
 		seen := binary.BigEndian.AppendUint64(slices.Clip(prefix), number)
 		next := binary.BigEndian.AppendUint64(slices.Clip(prefix), number+1)
 		probes = append(probes,
@@ -203,17 +229,15 @@ func (s *Scanner) findChanges(ctx context.Context, name string, at place, limit 
 			storage.Probe{Shard: uint32(shard), From: next, To: end, Limit: limit},
 			storage.Probe{Shard: uint32(shard), From: record.SpanKey(name, number), To: spansEnd, Limit: 1, Values: true})
 	}
-	shards, memo := make([]shardChanges, s.Shards), s.memoOf(name)
-	err := s.survey(ctx, probes, func(i int, key, value []byte) {
+	err = s.survey(ctx, probes, func(i int, key, value []byte) {
 		p := &probes[i]
 		switch of, probe := &shards[p.Shard], i%perShard; {
 		case probe == ofMarker:
-			marked[p.Shard] = memo.marker(p.Shard, value)
+			of.marker = memo.marker(p.Shard, value)
 		case probe == ofLineage:
 			of.lineage = string(value)
 		case probe == ofHeld && len(key) > len(held)+8:
-			position := bytes.Clone(key[len(held):])
-			of.held = append(of.held, hit{shard: p.Shard, position: position, key: string(position[8:])})
+			of.held = append(of.held, numberedHit(p.Shard, key[len(held):]))
 		case probe == ofSpan:
 			of.span = new(record.ParseSpan(value))
 		case of.lineage == "": // a loss of the entry could go unnoticed
@@ -221,11 +245,63 @@ func (s *Scanner) findChanges(ctx context.Context, name string, at place, limit 
 		case probe == ofHead:
 			of.head = binary.BigEndian.Uint64(key[len(prefix):])
 		default:
-			position := bytes.Clone(key[len(prefix):])
-			of.hits = append(of.hits, hit{shard: p.Shard, position: position, key: string(position[8:])})
+			of.hits = append(of.hits, numberedHit(p.Shard, key[len(prefix):]))
+			of.more = len(of.hits) == limit
 		}
 	})
-	return shards, err
+	if err != nil {
+		return nil, err
+	}
+	for i := 0; i < len(probes) && stamps != nil; i += perShard {
+		shard := probes[i].Shard
+		if of := shards[shard]; of.hits == nil && of.held == nil {
+			memo.quiet[shard].Store(&quietShard{stamp: stamps[shard], number: at.numbers[shard], found: of})
+		}
+	}
+	for shard := range shards {
+		marked[shard] = shards[shard].marker
+	}
+	return shards, nil
+}
+
+// numberedHit returns the hit for a position that has a number of 8 bytes in front of the key. It copies the position.
+func numberedHit(shard uint32, position []byte) hit {
+	own := bytes.Clone(position)
+	return hit{shard: shard, position: own, key: unsafe.String(&own[8], len(own)-8)}
+}
+
+// readBacklogs gives the room of a page to a few of the shards that have further entries, and takes the hits of the others
+// away. The states of such a page are close to each other in the store, which can then read them in their stored order. The
+// choice is random, so that no shard starves.
+func (s *Scanner) readBacklogs(ctx context.Context, name string, shards []shardChanges, room int) error {
+	var behind []*shardChanges
+	for i := range shards {
+		if shards[i].more {
+			behind = append(behind, &shards[i])
+		}
+	}
+	rand.Shuffle(len(behind), func(i, j int) { behind[i], behind[j] = behind[j], behind[i] })
+	prefix := record.AppendIndexPrefix(nil, name, kind.Changes)
+	for _, of := range behind {
+		switch {
+		case room <= 0:
+			of.hits = nil
+		case room > len(of.hits):
+			last := of.hits[len(of.hits)-1]
+			p := storage.Probe{Shard: last.shard, From: slices.Concat(prefix, last.position, []byte{0}), To: record.PrefixEnd(prefix), Limit: room - len(of.hits)}
+			err := s.survey(ctx, []storage.Probe{p}, func(_ int, key, _ []byte) {
+				if len(key) > len(prefix)+8 {
+					of.hits = append(of.hits, numberedHit(p.Shard, key[len(prefix):]))
+				}
+			})
+			if err != nil {
+				return err
+			}
+			of.more = len(of.hits) == room
+		}
+		room -= len(of.hits)
+	}
+	return nil
 }
 
 // interleave returns up to limit hits, one from each shard in turn. The order of the shards is random, so that
@@ -248,7 +324,7 @@ func interleave(shards []shardChanges, limit int) (hits []*hit) {
 }
 
 // advance moves a place past the hits of a page, and reports whether the page has completed every shard.
-func (p *place) advance(shards []shardChanges, hits []*hit, limit int) (complete bool) {
+func (p *place) advance(shards []shardChanges, hits []*hit) (complete bool) {
 	for _, h := range hits {
 		shards[h.shard].delivered++
 	}
@@ -257,7 +333,7 @@ func (p *place) advance(shards []shardChanges, hits []*hit, limit int) (complete
 		of := &shards[i]
 		reached := of.head
 		complete = complete && of.lineage != ""
-		if of.delivered < len(of.hits) || len(of.hits) == limit {
+		if of.delivered < len(of.hits) || of.more {
 			complete = false
 			reached = 0
 			if of.delivered > 0 {

@@ -41,7 +41,7 @@ func (s *Scanner) findAcknowledged(ctx context.Context, name string, at place, p
 		of := &shards[i]
 		held = append(held, of.held...)
 		hits += len(of.hits)
-		more = more || len(of.hits) == limit || len(of.held) == maxHeld
+		more = more || of.more || len(of.held) == maxHeld
 	}
 	if !more && hits <= pageSize { // otherwise the page cannot catch up anyway
 		current, err = s.awaitHeld(ctx, name, held)

@@ -28,6 +28,11 @@
 // result, and reads again only the grains or the shards that commits have touched. Several queries share a snapshot through a
 // [Moment], and several windows through [Refresh]. On several servers, only a total has snapshots; see servers.go.
 //
+// # Changes
+//
+// A follower's cursor has a number for each shard, and a request reads the entries of kind.Changes above those numbers. If the store
+// is a storage.Stamper, the scanner remembers each shard that had nothing for a number, and does not read it again until its stamp changes.
+//
 // # Consistency of an export
 //
 // An export reads records that do not change: a snapshot, or a store that is read-only. [Scanner.Decided] first ends the

@@ -27,6 +27,8 @@ type memo struct {
 	unmarked atomic.Int32
 	// markers has the last marker of each shard, because decoding them would dominate a small query.
 	markers []atomic.Pointer[decodedMarker]
+	// quiet has the latest result for each shard that had nothing for a follower of changes.
+	quiet []atomic.Pointer[quietShard]
 	// changes counts the changes of markers, and last is the latest result of lastMarkers.
 	changes atomic.Uint64
 	last    atomic.Pointer[markerSet]
@@ -66,7 +68,7 @@ type decodedMarker struct {
 func (s *Scanner) memoOf(name string) *memo {
 	found, ok := s.memos.Load(name)
 	if !ok {
-		fresh := &memo{markers: make([]atomic.Pointer[decodedMarker], s.Shards)}
+		fresh := &memo{markers: make([]atomic.Pointer[decodedMarker], s.Shards), quiet: make([]atomic.Pointer[quietShard], s.Shards)}
 		fresh.firstHits.Store(firstHits)
 		found, _ = s.memos.LoadOrStore(name, fresh)
 	}

@@ -27,6 +27,7 @@ var _ interface {
 	storage.Isolator
 	storage.Gatherer
 	storage.Merger
+	storage.Stamper
 	storage.Compacter
 	storage.Logged
 	backup.Store
@@ -140,4 +141,9 @@ func (r *renewable) Gather(ctx context.Context, key []byte, found func(shard uin
 // Merge implements storage.Merger.
 func (r *renewable) Merge(ctx context.Context, m storage.Merge, found storage.MergeFunc) error {
 	return r.Load().Merge(ctx, m, found)
+}
+
+// Stamps implements storage.Stamper.
+func (r *renewable) Stamps(ctx context.Context, prefixes [][]byte) ([]storage.Stamp, error) {
+	return r.Load().Stamps(ctx, prefixes)
 }

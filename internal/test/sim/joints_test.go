@@ -64,6 +64,7 @@ type replicaStore interface {
 	storage.Isolator
 	storage.Gatherer
 	storage.Merger
+	storage.Stamper
 }
 
 // jointStore counts the joints of a process, and hands them to the faults that wait for one.

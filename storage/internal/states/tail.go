@@ -54,8 +54,9 @@ type Tail struct {
 	applied  uint64
 	// isolated counts the readers that have a limit; see isolate.go. It rises only while applying is held.
 	isolated atomic.Int32
-	// merged has the orders that have been read. It is replaced only while applying is held.
-	merged atomic.Pointer[[]*tailOrder]
+	// merged has the orders that have been read, and counters has the counters of stamps. They are replaced only while applying is held.
+	merged   atomic.Pointer[[]*tailOrder]
+	counters atomic.Pointer[[]*writeCounter]
 
 	// passed counts the deletions that slow scans have passed while the tail was active.
 	passed atomic.Int64
@@ -93,6 +94,7 @@ func NewTail(shards int) *Tail {
 	t.chunks.Store(&[][]byte{})
 	t.weight.Store(&weight{})
 	t.merged.Store(&[]*tailOrder{})
+	t.counters.Store(&[]*writeCounter{})
 	return t
 }
 
@@ -312,6 +314,7 @@ func (t *Tail) Apply(rows []payload.Row, content []byte, ref uint64) (ended bool
 	}
 	t.applier = applier{shards: t.shards, rows: rows, ref: ref, chunks: *t.chunks.Load(), isolated: t.isolated.Load() > 0}
 	t.applier.merged = *t.merged.Load()
+	t.applier.counters = *t.counters.Load()
 	if !parallel.Enabled() || !t.split(content) {
 		err = t.applier.walk(content)
 		return t.applier.ended, err
@@ -363,6 +366,7 @@ type applier struct {
 	cur      *shardTail // the shard that is currently locked
 	shard    uint32     // the number of cur
 	merged   []*tailOrder
+	counters []*writeCounter
 	ended    bool
 	isolated bool // the tail has isolated readers
 }
@@ -400,6 +404,9 @@ func (a *applier) Batch(shard uint32, epoch uint64, time int64, _ int) error {
 }
 
 func (a *applier) Record(offset int, key []byte) {
+	for _, c := range a.counters {
+		c.note(a.shard, key)
+	}
 	ref := a.ref + uint64(offset)
 	if !a.cur.put(a.chunks, xxhash.Sum64(key), key, ref) {
 		return
