@@ -54,6 +54,7 @@ func (r *Runtime) takeRunner() *commandRunner {
 // sum, so any shard will do.
 func (s *shard) putRunner(r *commandRunner) {
 	s.counts.turns.Add(r.turns)
+	s.rt.mail.calls.note()
 	r.slice, r.call.slices[0] = nil, nil
 	r.cmd = nil
 	r.bound = nil

@@ -3,6 +3,8 @@ package actors
 import (
 	"fmt"
 	"log/slog"
+	"runtime"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/messaging"
@@ -18,8 +20,9 @@ import (
 //   - Once the sweeper has ticked, all messages wait for the next cycle.
 //
 // A chain is a series of messages, each sent without a delay by the handler of the previous
-// message. A chain that is longer than MailLimits.Chain is a runaway. A runaway is reported, and
-// "rests" (pauses briefly) at intervals, so that the chain does not occupy a whole processor.
+// message. A chain that is longer than MailLimits.Chain is a runaway, and is reported. While the node also gets calls, a
+// runaway "rests" (pauses briefly) at intervals, because a few of them would take all processors. A chain of reminders
+// usually comes from a wrong due time, so it always rests.
 
 const (
 	cycleMessages = 64
@@ -27,6 +30,8 @@ const (
 	// messages.
 	runawayBurst = 256
 	runawayRest  = time.Millisecond
+	// callsLast is how long runaways rest after a call.
+	callsLast = 100 * time.Millisecond
 	// RunUntilIdle gives up on a chain that is endlessChain times as long as MailLimits.Chain.
 	endlessChain = 100
 )
@@ -43,6 +48,18 @@ type mailPace struct {
 	// message's turn.
 	chain   uint32
 	resting int // the number of calls that are delayed because their runaway chain is resting
+}
+
+// recentCalls tells runaways whether the node gets calls. Any goroutine may use it.
+type recentCalls struct {
+	arrived atomic.Bool  // since a runaway last looked
+	until   atomic.Int64 // in Unix milliseconds
+}
+
+func (r *recentCalls) note() {
+	if !r.arrived.Load() { // most nodes have no runaway, so the cache line is only read
+		r.arrived.Store(true)
+	}
 }
 
 // chain returns the length of the chain that the running turn continues.
@@ -70,8 +87,7 @@ func (ml *mail) postpone(ib *inbox, msg *message, c *call) bool {
 			p.deliveriesFrom = s.box.cycle + 2 // keep other shards from adding to the backlog
 		}
 		s.box.yield(c)
-	case ml.isRunaway(msg) && !msg.rested:
-		msg.rested = true
+	case ml.isRunaway(msg) && ml.mustRest(msg):
 		p.resting++
 		s.activation.postAfter(runawayRest, func() {
 			p.resting--
@@ -82,6 +98,25 @@ func (ml *mail) postpone(ib *inbox, msg *message, c *call) bool {
 	}
 	ib.deferTurn(c)
 	return true
+}
+
+// mustRest reports whether a runaway pauses before the message that ends a burst.
+func (ml *mail) mustRest(msg *message) bool {
+	if msg.rested {
+		return false
+	}
+	msg.rested = true
+	s := ml.shard
+	calls := &s.rt.mail.calls
+	isFirst := int64(msg.chain) < int64(s.rt.cfg.Mail.Chain)+runawayBurst // the call that has started the chain does not count
+	if calls.arrived.Swap(false) && !isFirst {
+		calls.until.Store(s.now() + callsLast.Milliseconds())
+	}
+	if msg.reminder || s.now() < calls.until.Load() {
+		return true
+	}
+	runtime.Gosched() // or the next call would have to wait for the scheduler's preemption
+	return false
 }
 
 // deferTurn makes c the inbox's next turn.

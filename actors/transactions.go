@@ -227,6 +227,7 @@ func (tx *transactions) eachTurn(c *call, of Gatherer) {
 	}
 	s.crashes.End()
 	s.counts.turns.Add(uint64(len(c.steps)))
+	s.rt.mail.calls.note()
 	of.Gather(c.steps, c.reply)
 	var err error
 	if c.client != nil {

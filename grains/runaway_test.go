@@ -42,7 +42,7 @@ func (l *mailLog) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l,
 // runaway, and that only a reminder causes a warning.
 func TestRunawayTakesTurns(t *testing.T) {
 	t.Parallel()
-	const enough = 50_000 // number of turns after which the shard counts as starved
+	const enough = 500_000 // number of turns after which the shard counts as starved
 	for name, again := range map[string]func(t *grains.Turn){
 		"a period of 0": func(t *grains.Turn) { act.Send(t, t.Key(), "tick", grains.At(t.Due()), grains.Named("tick")) },
 		"a week behind": func(t *grains.Turn) {
@@ -56,7 +56,14 @@ func TestRunawayTakesTurns(t *testing.T) {
 	} {
 		bubble.Subtest(t, name, func(t *testing.T) {
 			var turns atomic.Int64
+			running := make(chan struct{})
 			tick := func(t *grains.Turn) error {
+				if turns.Load()%1000 == 999 {
+					select {
+					case running <- struct{}{}:
+					default:
+					}
+				}
 				if turns.Add(1) < enough {
 					again(t)
 				}
@@ -74,9 +81,7 @@ func TestRunawayTakesTurns(t *testing.T) {
 				if life == 0 {
 					r.run("wild", "start")
 				}
-				for waited := 0; len(r.rt.Runaways()) == 0 && waited < 1000; waited++ {
-					bubble.Pass(time.Millisecond)
-				}
+				<-running // no virtual time passes until a call makes the chain rest
 				r.run("neighbour", "call")
 				r.run("wild", "call")
 				r.pause()
@@ -90,6 +95,36 @@ func TestRunawayTakesTurns(t *testing.T) {
 				if len(named) != 1 || !strings.HasPrefix(named[0].Key, "wild") || warned != reminds {
 					t.Fatalf("the runaways are %v, and the log is:\n%s", named, &log)
 				}
+			}
+		})
+	}
+}
+
+// TestChainRestsOnlyBesideCalls measures virtual time, which passes only in rests.
+func TestChainRestsOnlyBesideCalls(t *testing.T) {
+	t.Parallel()
+	for name, calls := range map[string]bool{"alone": false, "beside a call": true} {
+		bubble.Subtest(t, name, func(t *testing.T) {
+			const length = 5000
+			var r *rig
+			turns, took, began := 0, make(chan time.Duration, 1), time.Now()
+			s := &stepper{steps: steps{"start": sends("tick"), "tick": func(t *grains.Turn) error {
+				turns++
+				if turns == length/2 && calls {
+					go r.run("neighbour", "call")
+					time.Sleep(time.Nanosecond) // until the call has arrived
+				}
+				if turns < length {
+					act.Send(t, t.Key(), "tick")
+				} else {
+					took <- time.Since(began)
+				}
+				return nil
+			}}}
+			r = newRigWith(t, actors.Config{Store: newStore(), Mail: actors.MailLimits{Chain: 500}}, s.kind())
+			r.run("wild", "start")
+			if took := <-took; (took >= time.Millisecond) != calls {
+				t.Errorf("the chain has rested for %v", took)
 			}
 		})
 	}
