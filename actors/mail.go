@@ -55,10 +55,11 @@ import (
 //	mail_ahead.go       when a message may not be offered or taken
 //	mail_outbox.go      deliveries; package messaging has the outbox itself
 //	mail_dispatcher.go  the workers that carry offers and deliveries, to mail_local.go or to another node
-//	mail_inbox.go       inboxes; mail_store.go stores and loads them
+//	mail_inbox.go       inboxes; also mail_next.go, mail_store.go and mail_load.go
 //	mail_turn.go        the turns of messages that have had to wait, and the retries of those that fail
 //	mail_quota.go       the limits on senders; also mail_pace.go
 //	mail_waits.go       backpressure; also mail_backlog.go and mail_failing.go
+//	mail_overflow.go    the messages that wait only on disk
 
 // send routes or cancels the messages that a turn of g has sent. If one of those messages
 // joined a local queue that is backed up, send returns that queue.
@@ -168,7 +169,7 @@ func (ml *mail) takeOffers(queue *localQueue, c *call) {
 		case messaging.Taken:
 			s.counts.ahead.Add(1)
 			if ml.isRunaway(msg) {
-				ml.deliver(msg, nil) // it must rest first
+				ml.deliver(msg, nil) // it may have to rest first
 			} else {
 				ml.deliver(msg, c)
 			}
@@ -217,12 +218,14 @@ func (ml *mail) deliver(msg *message, by *call) {
 	msg.NextAtMs = max(s.now(), 1)
 	g := s.residents.find(index, holder)
 	ib := g.ownInbox()
+	inMemory := ml.keepArrival(g, ib, msg)
 	if g.unserved() {
-		ml.keep(g, ib, msg)
 		ml.markUnserved(g, msg)
 		return
 	}
-	ml.keep(g, ib, msg)
+	if !inMemory {
+		return
+	}
 	if by == nil || ib.size() > 1 || ib.called || !ml.canHandle(g, ib) || (s.checksActive() && !s.admission.admitFastPath(g, index, false)) {
 		ml.scheduleTurn(index, g)
 		return

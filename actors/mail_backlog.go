@@ -24,13 +24,13 @@ const (
 	cycleFullness = 2
 )
 
-// fullness returns the part of an inbox that its backlog fills. The result is at least 1 if the inbox is
+// fullness returns the part of an inbox that its backlog fills in memory. The result is at least 1 if the inbox is
 // full. Beyond mailLimit messages that can run, a backlog may take only half of the node's memory budget, and none of
 // a budget that is exhausted.
 func (ml *mail) fullness(ib *inbox) float64 {
 	rt := ml.shard.rt
 	n, bytes := ib.backlog()
-	full := max(float64(n)/inboxMessages, float64(bytes)/inboxBytes)
+	full := max(float64(n)/float64(rt.cfg.Mail.Inbox), float64(bytes)/inboxBytes)
 	if n-ib.failing.waiting.n < mailLimit {
 		return full
 	}
@@ -42,23 +42,34 @@ func (ml *mail) fullness(ib *inbox) float64 {
 
 // noteBacklog updates the node's table after the size of an inbox has changed.
 func (ml *mail) noteBacklog(g *grain, ib *inbox) {
-	if len(ib.messages) < mailLimit && ib.bytes < mailBytes && ib.failing.waiting.n == 0 && !ib.reported.Listed() {
+	s, limits, o := ml.shard, &ml.shard.rt.cfg.Mail, ib.overflow
+	if len(ib.messages) < limits.Backlog && ib.bytes < mailBytes && ib.failing.waiting.n == 0 && o == nil && !ib.reported.Listed() {
 		return
 	}
-	s, name := ml.shard, g.kind.kind.Name()
+	name, fullness := g.kind.kind.Name(), ml.fullness(ib)
 	n, _ := ib.backlog()
 	now := messaging.Backlog{Kind: s.rt.catalog.CurrentName(name), Key: g.key, Shard: s.id, Messages: n, Reached: ib.reached}
-	fullness := ml.fullness(ib)
+	times := messaging.BacklogTimes{Moved: ib.movedAt, Stuck: ml.stuckAt(ib), Present: s.now()}
+	if o != nil {
+		now.Messages, now.Excused = n+o.counted.n, o.n-o.counted.n
+		fullness += max(float64(o.counted.n)/float64(limits.Inbox), float64(o.counted.bytes)/inboxBytes)
+		ml.refillIfDue(g, ib)
+	}
 	now.Slows, now.Large = fullness >= slowingFullness, fullness >= largeFullness
-	now.Barred = ib.failing.barred(s.rt.cfg.Mail.Backlog)
 	if fullness < cycleFullness {
 		now.Line = ib.waits.line()
 	}
-	moved := ib.movedAt
-	if ib.failing.waiting.n > n/2 { // the messages that pass a failing one do not shorten the backlog
-		moved = 0
+	if failing := ib.failing.waiting; failing.n >= limits.Backlog || failing.bytes >= mailBytes || (failing.n > 0 && o != nil) {
+		barred := ib.failing.notStuck(ml.stuckFailures())
+		now.Barred = barred.all
+		if barred.since != messaging.Never && s.rt.gated {
+			times.Stuck = min(times.Stuck, barred.since+limits.Stuck.Milliseconds())
+		}
 	}
-	s.rt.mail.backlogs.Update(kind.Address{Kind: name, Key: g.key}, &ib.reported, now, moved, s.now())
+	if ib.failing.waiting.n > n/2 { // the messages that pass a failing one do not shorten the backlog
+		times.Moved = 0
+	}
+	s.rt.mail.backlogs.Update(kind.Address{Kind: name, Key: g.key}, &ib.reported, now, times)
 }
 
 // leaveBacklog keeps a grain that is being evicted in the node's table, because its inbox stays as it is until it is loaded again.
@@ -71,7 +82,7 @@ func (*mail) leaveBacklog(g *grain) {
 // forgetBacklog takes a grain out of the node's table. It or leaveBacklog must be called before the inbox leaves memory.
 func (ml *mail) forgetBacklog(g *grain) {
 	if ib := g.inbox(); ib != nil && ib.reported.Listed() {
-		ml.shard.rt.mail.backlogs.Update(kind.Address{Kind: g.kind.kind.Name(), Key: g.key}, &ib.reported, messaging.Backlog{}, 0, 0)
+		ml.shard.rt.mail.backlogs.Update(kind.Address{Kind: g.kind.kind.Name(), Key: g.key}, &ib.reported, messaging.Backlog{}, messaging.BacklogTimes{})
 	}
 }
 

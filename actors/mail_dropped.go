@@ -78,7 +78,7 @@ func (ml *mail) endInbox(g *grain, ib *inbox, kindIndex int) {
 	}
 	s.gate.markMailOnly(g) // the commit deletes the timer
 	s.gate.requireAll()    // a message must leave the inbox together with its refusal
-	ib.ending = false
+	ib.ending, ib.skipped = false, nil
 	for msg := range ib.remaining {
 		ml.endMessage(g, ib, msg)
 		if s.gate.full() {
@@ -87,6 +87,7 @@ func (ml *mail) endInbox(g *grain, ib *inbox, kindIndex int) {
 			return
 		}
 	}
+	ib.ending = ib.overflow != nil // the turn after its next page continues
 }
 
 // remaining yields the messages that an ending inbox can deal with, whether or not they are due. The caller must

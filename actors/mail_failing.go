@@ -12,8 +12,14 @@ import (
 // failingSenders describes the other grains that have a failing message in an inbox.
 type failingSenders struct {
 	each    map[keyID]*failingSender
-	waiting volume            // all their messages
-	listed  []messaging.Grain // caches the result of barred
+	waiting volume         // all their messages
+	barred  *barredSenders // a cache, or nil
+}
+
+// barredSenders are the failing senders that are not stuck yet.
+type barredSenders struct {
+	all   []messaging.Grain
+	since int64 // the first of their failures
 }
 
 type failingSender struct {
@@ -52,13 +58,15 @@ func (f *failingSenders) forget(msg *message) {
 		from, _ := msg.orderedSender()
 		delete(f.each, from)
 		f.waiting.add(s.waiting, -1)
-		f.listed = nil
+		f.barred = nil
 	}
 }
 
-// noteFailure updates the failing senders after a message has been added or has changed.
-func (ib *inbox) noteFailure(g *grain, msg *message) {
-	f := &ib.failing
+// note is called after a message has been added or has changed. The argument "among" includes all messages of its sender in the inbox.
+func (f *failingSenders) note(g *grain, msg *message, among []*message, now int64) {
+	if msg.failedAt == 0 && msg.GetFailure() != "" {
+		msg.failedAt = max(1, now)
+	}
 	if !msg.failsItself() {
 		f.forget(msg)
 		return
@@ -70,8 +78,11 @@ func (ib *inbox) noteFailure(g *grain, msg *message) {
 	if f.each == nil {
 		f.each = make(map[keyID]*failingSender)
 	}
-	f.each[from], f.listed = &failingSender{failed: msg}, nil
-	for _, other := range ib.messages {
+	f.each[from], f.barred = &failingSender{failed: msg}, nil
+	if len(f.each) > maxBarred { // they have exceeded their limit, whatever else they have sent
+		among = []*message{msg}
+	}
+	for _, other := range among {
 		if other.samePair(msg) {
 			f.count(other, 1)
 		}
@@ -90,18 +101,21 @@ func (msg *message) failsItself() bool {
 // maxBarred limits the senders that an inbox bars. The others can still fill it.
 const maxBarred = 1000
 
-// barred returns the senders for which the inbox has no room, given the limit on their messages. The caller may keep the result.
-func (f *failingSenders) barred(limit int) []messaging.Grain {
-	if f.waiting.n < limit && f.waiting.bytes < mailBytes {
-		return nil
+// notStuck returns the senders whose first failure was after the given time. The caller may keep the result.
+func (f *failingSenders) notStuck(after int64) barredSenders {
+	if f.barred != nil && f.barred.since > after {
+		return *f.barred
 	}
-	if f.listed == nil {
-		for from := range f.each {
-			if len(f.listed) == maxBarred {
-				break
-			}
-			f.listed = append(f.listed, messaging.GrainAt(kind.Address{Kind: from.kind, Key: from.key}))
+	b := &barredSenders{since: messaging.Never}
+	for from, one := range f.each {
+		if len(b.all) == maxBarred {
+			break
+		}
+		if one.failed.failedAt > after {
+			b.all = append(b.all, messaging.GrainAt(kind.Address{Kind: from.kind, Key: from.key}))
+			b.since = min(b.since, one.failed.failedAt)
 		}
 	}
-	return f.listed
+	f.barred = b
+	return *b
 }

@@ -1,9 +1,9 @@
 package actors
 
 import (
+	"cmp"
 	"slices"
 
-	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
@@ -32,8 +32,13 @@ type inbox struct {
 	// fed and fedBytes are the number and size of the messages here that belong to subscriptions.
 	fed, fedBytes int
 	// attempts is the number of attempts that the tasks in this inbox have in progress.
-	attempts int
-	failing  failingSenders
+	attempts    int
+	failing     failingSenders
+	skipped     *skipped   // may be nil
+	skipsFailed bool       // very many messages have failed
+	load        *inboxLoad // nil unless only some pages have been loaded
+	overflow    *overflow  // nil unless messages are only in the store
+	shedAt      int64      // the earliest time at which to look for stuck senders again
 
 	reported messaging.ReportedBacklog // the inbox's entry in sharedMail.backlogs
 	// movedAt is when a message last left the field messages, or that field was empty, by the shard's clock.
@@ -65,15 +70,19 @@ func (g *grain) ownInbox() *inbox {
 }
 
 // inUse reports whether the inbox must stay in memory. Outgoing messages, attempts or a wait refer to it, or it has a backlog
-// whose next turn would load all of it again.
+// whose next turn or next message would load all of it again.
 func (ib *inbox) inUse() bool {
-	return ib.away.Messages > 0 || ib.attempts > 0 || (ib.waits != nil && ib.waits.pinned) || (ib.called && ib.reported.Listed())
+	return ib.away.Messages > 0 || ib.attempts > 0 || (ib.waits != nil && ib.waits.pinned) || (ib.called && ib.reported.Listed()) ||
+		ib.overflow.size() > mailLimit
 }
 
 // count updates the inbox's totals for a message that was added (n is 1) or removed (n is -1).
 func (ib *inbox) count(g *grain, msg *message, n int) {
 	ib.bytes += n * msg.bytes
 	ib.failing.count(msg, n)
+	if ib.overflow != nil {
+		ib.overflow.count(g, msg, n)
+	}
 	if msg.ofFeed() {
 		ib.fed += n
 		ib.fedBytes += n * msg.bytes
@@ -134,10 +143,8 @@ func (ib *inbox) remove(g *grain, msg *message) {
 func (ib *inbox) dequeue(msg *message) {
 	ib.failing.forget(msg)
 	ib.overtaken = min(ib.overtaken+1, cycleMessages)
+	ib.unskip(msg)
 	at := slices.Index(ib.messages, msg)
-	if ib.waits != nil && at < ib.waits.skipped {
-		ib.waits.skipped--
-	}
 	if at == 0 && len(ib.messages) > cycleMessages { // do not move a long backlog
 		ib.messages[0] = nil
 		ib.messages = ib.messages[1:]
@@ -153,6 +160,8 @@ func (ib *inbox) update(msg *message) {
 	} else if msg.belongsInSchedule() {
 		ib.dequeue(msg)
 		ib.schedule.Add(msg, msg.number, 0, msg.status())
+	} else {
+		ib.unskip(msg)
 	}
 }
 
@@ -215,94 +224,7 @@ func (ib *inbox) backlog() (n, bytes int) {
 // costly reports whether only a lack of memory justifies dropping the inbox. It may take long to load, or would
 // continue only when its timer fires.
 func (ib *inbox) costly() bool {
-	return ib.read && (ib.schedule.Len() > mailLimit || ib.reported.Listed() || ib.waits != nil)
-}
-
-// next returns the message to process now, or nil. The result is normally the first message that is
-// due. A failed message is ordered by the time of its retry instead, so that a handler that takes
-// long to fail cannot starve other messages.
-func (ib *inbox) next(now int64) (found *message) {
-	ib.each(func(msg *message) bool {
-		if msg.GetNextAtMs() > now {
-			return true
-		}
-		if found == nil || msg.overtakes(found) {
-			found = msg
-		}
-		return msg.GetFailures() > 0
-	})
-	switch first := ib.schedule.First(); {
-	case first == nil || first.GetNextAtMs() > now:
-		return found
-	case found == nil:
-		return first
-	case found.number < first.number && !first.overtakes(found), found.number > first.number && found.overtakes(first):
-		return found
-	case (ib.own.n >= mailLimit/2 || ib.own.bytes >= mailBytes/2) && ib.overtaken < cycleMessages && found.GetFailures() == 0:
-		// Many reminders that are due at once must not fill the inbox with the messages that they send.
-		return found
-	default:
-		return first
-	}
-}
-
-// overtakes reports whether the message was due before the retry of an earlier message that has failed.
-func (msg *message) overtakes(earlier *message) bool {
-	return earlier.GetFailures() > 0 && max(msg.GetNextAtMs(), msg.GetSentAtMs()) < earlier.GetNextAtMs()
-}
-
-// due returns when the inbox next needs a turn, or 0 if the inbox needs no turn. If several messages
-// are due now, the result is the time of any of them.
-func (ib *inbox) due(now int64) (first int64) {
-	if msg := ib.schedule.First(); msg != nil {
-		first = msg.GetNextAtMs()
-	}
-	if ib.waits != nil {
-		first = host.Earlier(first, now+waitTimer)
-	}
-	ib.each(func(msg *message) bool {
-		first = host.Earlier(first, msg.GetNextAtMs())
-		return first > now
-	})
-	return first
-}
-
-// each calls the given function for every message that can run as soon as it is due. It
-// stops if the function returns false. A message is skipped if an earlier message with the same
-// sender and receiver has failed or waits for room. The schedule is not visited. The
-// entries of a feed always stay in order.
-func (ib *inbox) each(visit func(*message) bool) {
-	var failed []*message
-	var stalled stalledFeeds
-	for _, msg := range ib.unheld() {
-		switch {
-		case msg.kept() || msg.queued() || ib.waits.holds(msg):
-			continue
-		case msg.ofFeed():
-			if !stalled.mayRun(msg) {
-				continue
-			}
-		case slices.ContainsFunc(failed, msg.samePair):
-			continue
-		case msg.GetFailures() > 0:
-			failed = append(failed, msg)
-		}
-		if !visit(msg) {
-			return
-		}
-	}
-}
-
-// unheld returns the field messages without those at its start that wait for room, of which there can be very many.
-func (ib *inbox) unheld() []*message {
-	w := ib.waits
-	if w == nil {
-		return ib.messages
-	}
-	for w.skipped < len(ib.messages) && w.holds(ib.messages[w.skipped]) {
-		w.skipped++
-	}
-	return ib.messages[w.skipped:]
+	return ib.read && (ib.schedule.Len() > mailLimit || ib.reported.Listed() || ib.waits != nil || ib.overflow != nil)
 }
 
 // timerPassed reports whether the inbox's timer has expired. If so, either a message is due or the
@@ -371,7 +293,7 @@ func (ml *mail) noteArrival(c *call) {
 
 // before returns the first message that was ready to run when a call arrived, or nil.
 func (ib *inbox) before(a arrival) (found *message) {
-	ib.each(func(msg *message) bool {
+	ib.each(a.at, func(msg *message) bool {
 		if msg.number < a.number && msg.GetNextAtMs() <= a.at {
 			found = msg
 		}
@@ -420,6 +342,9 @@ func (ml *mail) purge(g *grain, ib *inbox, ran uint64) {
 		}
 		ml.discard(g, ib, msg)
 	}
+	if ib.overflow != nil {
+		ml.purgeOverflow(g, ib, cmp.Or(ran, ml.shard.numbers.latest()))
+	}
 }
 
 // discard removes a message whose handler will never run.
@@ -434,18 +359,23 @@ func (ml *mail) discard(g *grain, ib *inbox, msg *message) {
 	ml.remove(g, ib, msg)
 }
 
+// renumber prepares a message for a new record.
+func (ml *mail) renumber(msg *message) {
+	msg.number = ml.shard.numbers.next()
+	msg.stored = false
+	msg.change = 0
+}
+
 // keep adds a message to an inbox.
 func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
 	s := ml.shard
-	msg.number = s.numbers.next()
-	msg.stored = false
-	msg.change = 0
+	ml.renumber(msg)
 	before := ib.weight()
 	if len(ib.messages) == 0 {
 		ib.movedAt = s.now()
 	}
 	ib.add(g, msg, min(msg.GetSentAtMs(), s.now()))
-	ib.noteFailure(g, msg) // an import can bring a failed message
+	ib.failing.note(g, msg, ib.messages, s.now()) // an import can bring a failed message
 	s.residents.charge(ib.weight() - before)
 	ml.noteBacklog(g, ib)
 	ml.addToCommit(g, ib, msg)
@@ -494,7 +424,7 @@ func (ml *mail) markChanged(g *grain, msg *message) {
 	ib := g.extra.inbox
 	before := ib.weight()
 	ib.update(msg)
-	ib.noteFailure(g, msg)
+	ib.failing.note(g, msg, ib.messages, ml.shard.now())
 	ml.shard.residents.charge(ib.weight() - before)
 	ml.noteBacklog(g, ib)
 	ml.addToCommit(g, ib, msg)

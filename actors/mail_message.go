@@ -35,6 +35,7 @@ type message struct {
 	// reminder is set if the message was sent with a due time and is waiting in its sender's inbox.
 	// The flag is not set for a refused message that has returned to its sender's inbox.
 	reminder bool
+	failedAt int64     // about the time of the first failure, by the shard's clock, or 0
 	wait     *roomWait // nil unless the message is in a schedule, and waits for room
 	// chain is the number of earlier messages in this message's chain, as far as this process
 	// knows. The field "rested" is set once a runaway chain has paused before this message. See
@@ -214,14 +215,19 @@ func (msg *message) lane() lane {
 	return l
 }
 
-// samePair reports whether two messages in one inbox have the same sender and receiver. The
-// receiver's kind is compared only for refused messages that have returned. All other messages are
-// addressed to this inbox's grain, but may use different names for the grain's kind.
-func (msg *message) samePair(o *message) bool {
-	back := msg.GetRefusal() != nil
-	return msg.GetFromKey() == o.GetFromKey() && msg.GetKey() == o.GetKey() && msg.GetFromKind() == o.GetFromKind() &&
-		back == (o.GetRefusal() != nil) && (!back || msg.GetKind() == o.GetKind())
+// messagePair identifies the sender and the receiver of a message in an inbox. It has the receiver's kind only for a
+// refused message that has returned. All other messages are addressed to the inbox's grain, but may use different names for its kind.
+type messagePair struct{ from, to keyID }
+
+func (msg *message) pair() messagePair {
+	p := messagePair{from: msg.sender(), to: keyID{key: msg.GetKey()}}
+	if msg.GetRefusal() != nil {
+		p.to.kind = msg.GetKind()
+	}
+	return p
 }
+
+func (msg *message) samePair(o *message) bool { return msg.pair() == o.pair() }
 
 func decodeMessage(number uint64, b []byte) (*message, error) {
 	msg := &message{number: number, stored: true}

@@ -37,6 +37,11 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 	if g.unserved() && !ml.mayAnswer(g, ib, id) {
 		return false, s.rt.catalog.Unknown(g.address().kind)
 	}
+	// If the grain denied having a message, other grains would delete the results of that message's calls.
+	if id != "" && command.GetMethod() == invoke.GrainMessages && ib.overflow.size() > 0 && ib.find(id) == nil {
+		return false, failure.New(failure.ConditionFailed, "message %q may be among the %d that wait on disk at %s/%s; first deal with those that quern grain show lists",
+			id, ib.overflow.size(), g.address().kind, g.address().key)
+	}
 	reply.Encoding = quernv1.Encoding_ENCODING_JSON
 	if command.GetMethod() == invoke.GrainMessages {
 		reply.Reply, err = json.Marshal(ml.selectFromInbox(g, ib, id))
@@ -193,7 +198,7 @@ func (ml *mail) describeInbox(g *grain, ib *inbox) []inspect.MessageInfo {
 			one.Status = "paused"
 		}
 	}
-	if omitted := ib.size() - len(listed); omitted > 0 {
+	if omitted := ib.size() + ib.overflow.size() - len(listed); omitted > 0 && len(infos) > 0 {
 		infos[len(infos)-1].Omitted = omitted
 	}
 	return infos

@@ -3,9 +3,7 @@ package actors
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"log/slog"
-	"math"
 	"slices"
 	"time"
 
@@ -14,10 +12,9 @@ import (
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/storage"
 )
 
-// This file stores and loads inboxes, and drops idle ones from memory.
+// This file stores inboxes, and drops idle ones from memory. mail_load.go loads them.
 
 // inboxIdleTime is how long an idle inbox stays in memory after its last change, in milliseconds.
 const inboxIdleTime = int64(10 * time.Second / time.Millisecond)
@@ -32,8 +29,17 @@ type idleInbox struct {
 // grain returns nil if the grain has been evicted.
 func (r idleInbox) grain() *grain { return r.kind.grains.Get(r.key) }
 
-// noteIdle is called when a grain has been committed. If the grain's inbox has messages, noteIdle adds the
-// inbox to the list that evictIdle checks later.
+// grainCommitted follows the commit of a grain.
+func (ml *mail) grainCommitted(g *grain) {
+	if ib := g.inbox(); ib != nil {
+		ml.noteIdle(g)
+		if ib.overflow != nil {
+			ml.refillAfterCommit(g, ib.overflow)
+		}
+	}
+}
+
+// noteIdle adds an inbox that has messages to the list that evictIdle checks later.
 func (ml *mail) noteIdle(g *grain) {
 	if ib := g.inbox(); ib != nil && ib.size() > 0 && !ib.idle {
 		ib.idle = true
@@ -183,39 +189,6 @@ func (ml *mail) addMessage(f *commit.Buffer, inbox kind.Address, msg *message) (
 	return nil
 }
 
-// install merges the loaded messages into a grain's inbox. Messages that arrived during the load go
-// after the loaded messages. Some of the new messages may already be stored, and so are also among
-// the loaded messages.
-func (ml *mail) install(g *grain, read []*message) {
-	s := ml.shard
-	ib := g.ownInbox()
-	g.extra.loadInbox = false
-	if ib.read {
-		return
-	}
-	ib.read = true
-	ib.movedAt = s.now()
-	firstArrived := uint64(math.MaxUint64)
-	for msg := range ib.all {
-		firstArrived = min(firstArrived, msg.number)
-	}
-	arrived, before := ib.messages, ib.weight()
-	ib.messages = nil
-	for _, msg := range read {
-		if msg.number < firstArrived {
-			ib.add(g, msg, min(msg.GetSentAtMs(), s.now()))
-		}
-	}
-	ib.messages = append(ib.messages, arrived...)
-	for _, msg := range ib.messages {
-		ib.noteFailure(g, msg)
-	}
-	s.residents.charge(ib.weight() - before)
-	ib.reported = s.rt.mail.backlogs.Adopt(g.storedAddress())
-	ml.noteBacklog(g, ib)
-	ml.adoptOrphans(g, ib)
-}
-
 // storeUnloaded makes the next commit store the new messages of a grain that could not be loaded.
 func (ml *mail) storeUnloaded(g *grain) {
 	ib := g.inbox()
@@ -234,75 +207,6 @@ func (ml *mail) storeUnloaded(g *grain) {
 
 // delaysLoads reports whether a load that starts now could miss messages; see mail.unloaded.
 func (ml *mail) delaysLoads() bool { return ml.unloaded != 0 }
-
-// surveyedMessages is the size of the largest inbox that is read together with others.
-const surveyedMessages = 16
-
-// surveyInboxes reads the small inboxes of a load together. It leaves the other inboxes, and all errors, to
-// readInbox.
-func (r shardReader) surveyInboxes(ctx context.Context, items []wanted) {
-	var probes []storage.Probe
-	var of []*wanted
-	for i := range items {
-		if w := &items[i]; w.inbox {
-			at := w.grain.address()
-			prefix := record.AppendMailPrefix(nil, at.kind, at.key)
-			probes = append(probes, storage.Probe{Shard: r.shard, From: prefix, To: record.PrefixEnd(prefix), Limit: surveyedMessages + 1, Values: true})
-			of = append(of, w)
-		}
-	}
-	all, ok := r.store.(storage.Surveyor)
-	if !ok || len(probes) < 2 {
-		return
-	}
-	broken := false
-	err := all.Survey(ctx, probes, func(i int, key, value []byte) {
-		msg, err := decodeInboxRecord(probes[i].From, key, value)
-		of[i].messages = append(of[i].messages, msg)
-		broken = broken || err != nil
-	})
-	for _, w := range of {
-		w.surveyed = err == nil && !broken && len(w.messages) <= surveyedMessages
-	}
-}
-
-// readInbox reads a grain's inbox from the store, unless surveyInboxes has.
-func (r shardReader) readInbox(ctx context.Context, w *wanted) (err error) {
-	if w.surveyed {
-		return nil
-	}
-	var broken error
-	at := w.grain.address()
-	w.messages, broken, err = r.scanInbox(ctx, at.kind, at.key)
-	if err != nil {
-		return host.Unreadable(err)
-	}
-	if broken != nil {
-		return undecodable(w.grain, broken)
-	}
-	return nil
-}
-
-func (r shardReader) scanInbox(ctx context.Context, kind, key string) (messages []*message, broken, err error) {
-	prefix := record.AppendMailPrefix(nil, kind, key)
-	err = r.store.Scan(ctx, r.shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
-		var msg *message
-		if msg, broken = decodeInboxRecord(prefix, key, value); broken != nil {
-			return false
-		}
-		messages = append(messages, msg)
-		return true
-	})
-	return messages, broken, err
-}
-
-// decodeInboxRecord decodes a record of the inbox whose keys have the given prefix.
-func decodeInboxRecord(prefix, key, value []byte) (*message, error) {
-	if len(key) != len(prefix)+8 {
-		return nil, record.ErrKey
-	}
-	return decodeMessage(binary.BigEndian.Uint64(key[len(prefix):]), value)
-}
 
 // aliasMoves tracks the moves of mail.moveInbox since the last rollback.
 type aliasMoves struct {
@@ -328,7 +232,8 @@ func (ml *mail) moveInbox(t record.TimerKey) {
 	s.activation.readStore(func(ctx context.Context) func() {
 		ctx, cancel := context.WithTimeout(ctx, readTimeout)
 		defer cancel()
-		messages, broken, err := s.reader().scanInbox(ctx, t.Kind, t.Key)
+		page := inboxPage{maxMessages: inboxMessages / 4, maxBytes: 4 * mailBytes}
+		broken, err := s.reader().scanInbox(ctx, keyID{t.Kind, t.Key}, &page)
 		return func() {
 			delete(moves.reading, t)
 			// After a rollback, it is unknown which of the messages have moved, and the sweep starts again.
@@ -341,9 +246,13 @@ func (ml *mail) moveInbox(t record.TimerKey) {
 				}
 				return
 			}
-			s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
-			s.failedMessages.Note(kind.Address{Kind: t.Kind, Key: t.Key}, messaging.FailureSummary{})
-			for _, msg := range messages {
+			if page.end == lastPage {
+				s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
+				s.failedMessages.Note(kind.Address{Kind: t.Kind, Key: t.Key}, messaging.FailureSummary{})
+			} else {
+				s.timers.Again()
+			}
+			for _, msg := range page.messages {
 				if key := record.AppendMailKey(nil, t.Kind, t.Key, msg.number); !moves.taken[string(key)] {
 					moves.taken[string(key)] = true
 					s.gate.deleteRecord(key)

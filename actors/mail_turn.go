@@ -101,6 +101,10 @@ func (ml *mail) turn(g *grain, c *call, due int64) {
 	if c.arrival.number != 0 {
 		msg = ib.before(c.arrival)
 	}
+	if ib.isLarge() && (msg == nil || msg.failedAt != 0) {
+		ml.shedIfDue(g, ib)
+		ml.noteBacklog(g, ib) // it also requests a page again that could not be read
+	}
 	switch {
 	case c.finished:
 		if ml.handle(g, ib, c.slow.of.message, c) {
@@ -186,7 +190,7 @@ func (ml *mail) hasEarlier(ib *inbox, msg *message) bool {
 			return true
 		}
 	}
-	return false
+	return ib.overflow != nil && msg.GetRefusal() != nil && ib.overflow.hasEarlier(msg.GetKey(), msg.number)
 }
 
 // current returns the message of the running turn, or nil.

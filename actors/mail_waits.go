@@ -55,8 +55,6 @@ func (*noRoom) Error() string { return "a recipient has no room" }
 type inboxWaits struct {
 	all   []*roomWait // the oldest first, and one for each recipient
 	lanes map[lane]*roomWait
-	// skipped is the number of messages at the start of inbox.messages that are known to be in those lanes.
-	skipped int
 	// pinned keeps the inbox in memory, so that it continues as soon as there is room.
 	pinned bool
 }
@@ -249,7 +247,7 @@ func (ib *inbox) endWait(w *roomWait) {
 	for _, l := range w.lanes {
 		delete(waits.lanes, l)
 	}
-	waits.skipped, ib.added = 0, 0
+	ib.skipped, ib.added = nil, 0
 	waits.all = slices.DeleteFunc(waits.all, func(other *roomWait) bool { return other == w })
 	if len(waits.all) == 0 {
 		ib.waits = nil

@@ -401,12 +401,14 @@ func (r *residents) want(g *grain, guards, mail bool) {
 	if guards {
 		g.extras().loadGuards = true
 	}
+	var page inboxPage
 	if mail {
 		g.extras().loadInbox = true
+		page = r.shard.mail.nextPage(g)
 	}
 	l := r.nextLoad()
 	l.wanted = append(l.wanted, wanted{
-		grain: g, lacksState: g.is(loading), guards: guards, inbox: mail,
+		grain: g, lacksState: g.is(loading), guards: guards, inbox: mail, page: page,
 		mayHavePendingPurge: g.kind.detaches && r.shard.rt.Repeats.Possible(),
 	})
 }

@@ -31,15 +31,18 @@ type flow struct {
 	Route []string
 	// Next says what continues the loop: a message, a "reminder" or a "task". "slow" gives the forwarders slow handlers.
 	Next string
+	// Copy is a further sink, which gets each item directly.
+	Copy string
 	// Delay postpones the first chunk.
 	Delay time.Duration
 }
 
 type flowItem struct {
-	From  string
-	N     int
-	Route []string
-	Slow  bool
+	From   string
+	N      int
+	Route  []string
+	Slow   bool
+	IsCopy bool
 }
 
 var (
@@ -49,6 +52,7 @@ var (
 	passSlowly = grains.Write[flowItem, int]("Stage", "PassSlowly")
 	takeItem   = grains.Write[flowItem, int]("Stage", "Take")
 	pokeStage  = grains.Write[string, int]("Stage", "Poke")
+	purgeStage = grains.Write[int, int]("Stage", "Purge")
 	showStage  = grains.Read[int, stage]("Stage", "Show")
 )
 
@@ -78,6 +82,9 @@ func (s *stage) produce(t *grains.Turn, f flow) (int, error) {
 	for range min(flowChunk, f.Total-s.Sent) {
 		s.Sent++
 		_, _ = flowItem{From: t.Key(), N: s.Sent, Route: f.Route, Slow: f.Next == "slow"}.pass(t)
+		if f.Copy != "" {
+			takeItem.Send(t, f.Copy, flowItem{From: t.Key(), N: s.Sent, IsCopy: true})
+		}
 	}
 	switch {
 	case s.Sent == f.Total:
@@ -101,8 +108,14 @@ type pipelines struct {
 // newPipelines starts a node whose sinks call a function for each item.
 func newPipelines(t *testing.T, store storage.Store, consume func(flowItem) error) *pipelines {
 	t.Helper()
+	return newPipelinesWith(t, actors.Config{Store: store, MemoryBudget: 4 << 20}, consume)
+}
+
+func newPipelinesWith(t *testing.T, cfg actors.Config, consume func(flowItem) error) *pipelines {
+	t.Helper()
 	p := new(pipelines)
-	p.rig = newShardedRig(t, actors.Config{Store: store, Logger: p.log.logger(), MemoryBudget: 4 << 20}, grains.New("Stage",
+	cfg.Logger = p.log.logger()
+	p.rig = newShardedRig(t, cfg, grains.New("Stage",
 		grains.OnWrite(startFlow, (*stage).produce),
 		grains.OnTask(fetchFlow, func(*grains.TaskTurn, flow) (int, error) { return 0, nil },
 			func(s *stage, t *grains.Turn, r grains.Result[flow, int]) error {
@@ -128,6 +141,10 @@ func newPipelines(t *testing.T, store storage.Store, consume func(flowItem) erro
 				pokeStage.Send(t, other, "")
 				pokeStage.Send(t, t.Key(), "", grains.After(time.Millisecond))
 			}
+			return 0, nil
+		}),
+		grains.OnWrite(purgeStage, func(_ *stage, t *grains.Turn, _ int) (int, error) {
+			t.Purge()
 			return 0, nil
 		}),
 		grains.OnRead(showStage, func(s *stage, _ *grains.View, _ int) (stage, error) { return *s, nil })))
@@ -334,5 +351,30 @@ func TestLoopWaitsForASinkThatIsAway(t *testing.T) {
 		}
 		back.Store(true)
 		p.wantAll(sink, flowItems)
+	})
+}
+
+// TestManyFailingSendersAreRetried has more failing senders than an inbox visits in each turn.
+func TestManyFailingSendersAreRetried(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(*testing.T) *faultstore.Store { return slowStore() }, func(t *testing.T, store *faultstore.Store) {
+		const sources, each = 300, 3
+		repaired, sink := time.Now().Add(10*time.Second), keyIn(0, "sink")
+		p := newPipelines(t, store, func(in flowItem) error {
+			if in.From != "innocent" && time.Now().Before(repaired) {
+				return errBroken
+			}
+			return nil
+		})
+		for i := range sources {
+			p.start(fmt.Sprint("source", i), flow{Total: each, Route: []string{sink}})
+		}
+		bubble.Pass(3 * time.Second)
+		p.start("innocent", flow{Total: flowChunk, Route: []string{sink}})
+		bubble.Pass(time.Second)
+		if n := p.show(sink).Got; n != flowChunk {
+			t.Errorf("%d items of the innocent sender have arrived", n)
+		}
+		p.wantAll(sink, sources*each+flowChunk)
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"hash/fnv"
 	"io"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,7 +19,8 @@ import (
 type Backlog struct {
 	Kind, Key string
 	Shard     uint32
-	Messages  int
+	// Messages omits the excused ones, which wait on disk and slow nobody.
+	Messages, Excused int
 	// Slows is set if the grain has no room for any sender. Barred has further senders for which it has none.
 	Slows  bool
 	Barred []Grain
@@ -28,6 +30,8 @@ type Backlog struct {
 	Line Line
 	// Moved is about the time at which the grain last took a message, or had none.
 	Moved time.Time
+	// Stuck is the time from which the grain slows nobody, because it has made no progress. It may be zero.
+	Stuck time.Time
 	// Reached is the latest time at which a message that the grain has taken was sent, in Unix milliseconds.
 	Reached int64
 }
@@ -51,12 +55,12 @@ const maxLine = 64
 // Behind returns the line of a grain that waits for the one at the given address, which has the line l.
 func (l Line) Behind(at kind.Address) Line { return append(Line{GrainAt(at)}, l...) }
 
-// stuckAfter is how long a backlog may make no progress before senders wait only if it is full.
-const stuckAfter = 3 * time.Second
+// stalledAfter is how long a backlog may make no progress before senders wait only if it is full.
+const stalledAfter = 3 * time.Second
 
 // Moving returns the size of the backlog if the grain has taken a message lately or waits for room, and 0 otherwise.
 func (b *Backlog) Moving() int {
-	if b.Messages == 0 || (len(b.Line) == 0 && time.Since(b.Moved) >= stuckAfter) {
+	if !b.isLarge() || (len(b.Line) == 0 && time.Since(b.Moved) >= stalledAfter) {
 		return 0
 	}
 	return b.Messages
@@ -77,8 +81,13 @@ func (b *Backlog) Delays(sender kind.Address, isAhead bool) bool {
 	return !inCycle && (b.Slows || (isAhead && b.Moving() > 0))
 }
 
+func (b *Backlog) isLarge() bool { return b.Messages >= reportedMessages || b.Large }
+
 // isSevere reports whether the backlog is of interest to operators.
-func (b *Backlog) isSevere() bool { return b.Messages >= reportedMessages || b.Slows }
+func (b *Backlog) isSevere() bool { return b.Messages >= reportedMessages || b.Slows || b.Excused > 0 }
+
+// IsStuck reports whether the grain has made no progress for so long that its senders continue.
+func (b *Backlog) IsStuck() bool { return !b.Stuck.IsZero() && time.Since(b.Stuck) >= 0 }
 
 // Backlogs is a node's table of the inboxes in memory that have a large backlog. The zero value is an
 // empty table. Its methods may be called concurrently.
@@ -105,7 +114,7 @@ const (
 type ReportedBacklog struct {
 	messages     int32 // 0 if the inbox has no entry
 	slows, large bool
-	moved        int64 // in milliseconds
+	moved, stuck int64 // in milliseconds
 	barred       []Grain
 	line         Line
 }
@@ -113,30 +122,41 @@ type ReportedBacklog struct {
 // Listed reports whether the inbox has an entry.
 func (r *ReportedBacklog) Listed() bool { return r.messages != 0 }
 
-// Update adds, changes or removes the entry of a grain, given its current backlog. It derives the field Moved from
-// the time of the last move and the present, which are in milliseconds on the shard's clock.
-func (b *Backlogs) Update(at kind.Address, was *ReportedBacklog, now Backlog, moved, present int64) {
-	if now.Messages == 0 || (!now.isSevere() && !now.Large && len(now.Barred) == 0) {
+// BacklogTimes has the times of a backlog, in milliseconds on its shard's clock. Stuck may be Never.
+type BacklogTimes struct{ Moved, Stuck, Present int64 }
+
+// Never is later than any time.
+const Never = math.MaxInt64
+
+// Update adds, changes or removes the entry of a grain, given its current backlog. It derives the fields Moved and Stuck from the times.
+func (b *Backlogs) Update(at kind.Address, was *ReportedBacklog, now Backlog, times BacklogTimes) {
+	total := int32(min(now.Messages+now.Excused, math.MaxInt32))
+	if total == 0 || (!now.isSevere() && !now.Large && len(now.Barred) == 0) {
 		if was.Listed() {
 			*was = ReportedBacklog{}
 			b.change(func() { delete(b.grains, at) })
 		}
 		return
 	}
-	change := now.Messages - int(was.messages)
-	hasMoved := moved-was.moved >= movePrecision.Milliseconds()
-	differs := now.Slows != was.slows || now.Large != was.large || !slices.Equal(now.Barred, was.barred) || !slices.Equal(now.Line, was.line)
-	if differs || max(change, -change) >= backlogPrecision || hasMoved {
-		*was = ReportedBacklog{int32(now.Messages), now.Slows, now.Large, moved, now.Barred, now.Line}
-		now.Moved = time.Now().Add(-time.Duration(min(present-moved, stuckAfter.Milliseconds())) * time.Millisecond)
-		b.change(func() { b.grains[at] = now })
+	change := int(total) - int(was.messages)
+	hasMoved := max(times.Moved-was.moved, times.Stuck-was.stuck, was.stuck-times.Stuck) >= movePrecision.Milliseconds()
+	differs := now.Slows != was.slows || now.isLarge() != was.large || !slices.Equal(now.Barred, was.barred) || !slices.Equal(now.Line, was.line)
+	if !differs && max(change, -change) < backlogPrecision && !hasMoved {
+		return
 	}
+	*was = ReportedBacklog{total, now.Slows, now.isLarge(), times.Moved, times.Stuck, now.Barred, now.Line}
+	present := time.Now()
+	now.Moved = present.Add(-time.Duration(min(times.Present-times.Moved, stalledAfter.Milliseconds())) * time.Millisecond)
+	if times.Stuck != Never {
+		now.Stuck = present.Add(time.Duration(max(times.Stuck-times.Present, 0)) * time.Millisecond)
+	}
+	b.change(func() { b.grains[at] = now })
 }
 
 // Adopt returns the note for an inbox that has just been loaded. The grain may have an entry from before its eviction,
 // which the next Update replaces.
 func (b *Backlogs) Adopt(at kind.Address) ReportedBacklog {
-	if b.Len() == 0 || b.Find(at).Messages == 0 {
+	if b.Len() == 0 || b.find(at).Kind == "" {
 		return ReportedBacklog{}
 	}
 	return ReportedBacklog{messages: -backlogPrecision}
@@ -159,8 +179,15 @@ func (b *Backlogs) change(apply func()) {
 	b.n.Store(int32(len(b.grains)))
 }
 
-// Find returns the entry of a grain, or the zero value.
+// Find returns the entry of a grain, or the zero value if it has none or is stuck.
 func (b *Backlogs) Find(at kind.Address) Backlog {
+	if one := b.find(at); !one.IsStuck() {
+		return one
+	}
+	return Backlog{}
+}
+
+func (b *Backlogs) find(at kind.Address) Backlog {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	return b.grains[at]
@@ -171,7 +198,7 @@ func (b *Backlogs) Largest(limit int) []Backlog {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	all := slices.SortedFunc(maps.Values(b.grains), func(x, y Backlog) int {
-		return cmp.Or(cmp.Compare(y.Messages, x.Messages), cmp.Compare(x.Key, y.Key), cmp.Compare(x.Kind, y.Kind))
+		return cmp.Or(cmp.Compare(y.Messages+y.Excused, x.Messages+x.Excused), cmp.Compare(x.Key, y.Key), cmp.Compare(x.Kind, y.Kind))
 	})
 	all = slices.DeleteFunc(all, func(one Backlog) bool { return !one.isSevere() || len(one.Line) > 0 })
 	return all[:min(len(all), limit)]
@@ -197,7 +224,7 @@ func (b *Backlogs) Slowing(in func(shard uint32) bool) (all []*quernv1.PeerBackl
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	for at, one := range b.grains {
-		if (!one.Slows && !one.Large && len(one.Barred) == 0) || len(all) == maxResponseBacklogs || !in(one.Shard) {
+		if (!one.Slows && !one.Large && len(one.Barred) == 0) || one.IsStuck() || len(all) == maxResponseBacklogs || !in(one.Shard) {
 			continue
 		}
 		told := &quernv1.PeerBacklog{
@@ -254,7 +281,7 @@ func (r *RemoteBacklogs) Update(shard uint32, told []*quernv1.PeerBacklog) {
 
 func backlogOf(told *quernv1.PeerBacklog, now time.Time) Backlog {
 	b := Backlog{
-		Messages: int(max(told.GetMessages(), told.GetMoving())), Slows: told.GetMessages() > 0,
+		Messages: int(max(told.GetMessages(), told.GetMoving())), Slows: told.GetMessages() > 0, Large: true,
 		Barred: told.GetBarred(), Line: told.GetLine(), Reached: told.GetReachedMs(),
 	}
 	if told.GetMoving() > 0 {

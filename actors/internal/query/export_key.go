@@ -4,11 +4,14 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/fanout"
 	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -21,6 +24,8 @@ const (
 	// wholeAnswerBytes.
 	wholeAnswers     = 10_000
 	wholeAnswerBytes = 33 << 20
+	// maxMessageBytes limits a key's messages, which share one line of the file.
+	maxMessageBytes = 64 << 20
 )
 
 // readKey reads all records of a key. If the key is too large for one record, r becomes its first part, and readKey
@@ -124,16 +129,26 @@ func (p *exporter) readMessages(ctx context.Context, shard uint32, r *quernv1.Ke
 	}
 	prefix := record.AppendMailPrefix(nil, p.name, r.GetKey())
 	var malformed error
-	err := p.s.Records.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(_, value []byte) bool {
+	purged, size := uint64(0), 0
+	err := p.s.Records.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
 		message := new(storev1.MessageRecord)
 		malformed = record.DecodeMessage(bytes.Clone(value), message)
-		if message.GetMethod() != kind.MethodExpire { // an import sets this reminder again
+		switch number := binary.BigEndian.Uint64(key[len(key)-8:]); {
+		case number == record.PurgedMessages:
+			purged = message.GetOriginNumber()
+		case number <= purged && !fanout.IsMethod(message.GetMethod()):
+		case message.GetMethod() != kind.MethodExpire: // an import sets this reminder again
 			r.Messages = append(r.Messages, message)
+			size += len(value)
 		}
-		return malformed == nil
+		return malformed == nil && size <= maxMessageBytes
 	})
 	if malformed != nil {
 		return undecodable(p.name, r.GetKey(), malformed)
+	}
+	if size > maxMessageBytes {
+		return failure.New(failure.Limit, "more than %d bytes of messages wait at %s/%s, which no import could read; let them run first, or make a backup instead",
+			maxMessageBytes, p.name, r.GetKey())
 	}
 	if err != nil {
 		return err

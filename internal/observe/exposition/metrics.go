@@ -89,6 +89,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_handlers_abandoned_total", "", "runs of handlers that did not return in time"},
 	{"quern_shard_handlers_hanging", "", "abandoned runs of handlers that are still running"},
 	{"quern_shard_messages_total", "", "messages between grains, including reminders, that were applied or refused"},
+	{"quern_shard_messages_overflowed_total", "", "messages that went [only to disk](messages.md#backpressure), because their recipient was stuck or full"},
 	{"quern_shard_messages_ahead_total", "", "messages that went to another shard of the node without waiting for a commit"},
 	{"quern_shard_message_delay_seconds", "", "histogram of the time from when a message was sent or due until it was applied or refused"},
 	{"quern_shard_message_failures_total", "", "failures of message handlers; the message is retried"},

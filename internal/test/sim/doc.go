@@ -31,7 +31,7 @@
 //
 // Stations pass numbered batons along a chain of messages, which run ahead if their shards share a node. Each
 // station must get every baton once and in order, and must never have one that its predecessor lacks.
-// In some plans, springs also flood basins with numbered messages, in loops that they drive themselves.
+// In some plans, springs also flood basins with numbered messages, in loops that they drive themselves. Some basins are slow or fail, and their inboxes can overflow.
 //
 // The payments go to internal methods, which check their caller and the metadata of the client's call.
 //

@@ -12,7 +12,7 @@ import (
 
 // floods is the workload for senders that drive themselves. A spring pours numbered drops into some basins as fast as it
 // can, in a loop of messages to itself, and the basins answer some of the drops. The drops for one basin pass through another, and
-// some drops fail for a moment.
+// some drops fail for a moment, or take a while.
 type floods struct {
 	world *world
 	// Each round has its own keys, because a restore undoes calls.
@@ -27,8 +27,21 @@ const (
 	springDrops = 4 * floodDrops
 	echoEvery   = 16
 	failEvery   = 500
-	failFor     = 50 * time.Millisecond
+	failFor     = 300 * time.Millisecond
+	soakEvery   = 130
+	soakFor     = 40 * time.Millisecond
 )
+
+const overflowedMessage path = "message that has waited only on disk"
+
+func (p plan) withInboxes() plan {
+	if p.uses(smallInboxes) {
+		d := smallInboxes.dice(p.seed)
+		p.mail.Inbox, p.mail.Page = oneOf(d, 100, 600), oneOf(d, 5, 100)
+		p.mail.Stuck = oneOf(d, failFor/10, failFor/2, 5*time.Second)
+	}
+	return p
+}
 
 type spring struct {
 	Ordered, Sent, Echoes int
@@ -56,6 +69,7 @@ var (
 	readSpring    = grains.Read[none, spring]("Spring", "Read")
 	passDrop      = grains.Write[drop, none]("Basin", "Pass")
 	catchDrop     = grains.Write[drop, none]("Basin", "Catch")
+	soakDrop      = grains.Write[drop, none]("Basin", "Soak")
 	readBasin     = grains.Read[none, basin]("Basin", "Read")
 )
 
@@ -80,7 +94,7 @@ func (s *spring) pour(t *grains.Turn, f flood) (none, error) {
 		if n := d.Number % basins; n == 0 {
 			passDrop.Send(t, basinKey(f.Round, 1), d)
 		} else {
-			catchDrop.Send(t, basinKey(f.Round, n), d)
+			d.sendTo(t, n)
 		}
 	}
 	if s.Sent < s.Ordered {
@@ -100,26 +114,42 @@ func springKind() *grains.Kind {
 		grains.OnRead(readSpring, func(s *spring, _ *grains.View, _ none) (spring, error) { return *s, nil }))
 }
 
+func (d drop) sendTo(t *grains.Turn, basin int) {
+	if d.Number%soakEvery == 0 {
+		soakDrop.Send(t, basinKey(d.Round, basin), d)
+	} else {
+		catchDrop.Send(t, basinKey(d.Round, basin), d)
+	}
+}
+
+func (b *basin) catch(t grains.AnyTurn, d drop) (none, error) {
+	if last := b.Last[d.Spring]; (d.Number <= last || d.Number > last+basins) && b.Disorder == "" {
+		b.Disorder = fmt.Sprintf("drop %d of spring %d arrived after %d", d.Number, d.Spring, last)
+	}
+	b.Last[d.Spring] = d.Number
+	b.Drops++
+	if d.Number%echoEvery == 0 {
+		b.Echoes++
+		echoDrop.Send(t, springKey(d.Round, d.Spring), none{})
+	}
+	return none{}, nil
+}
+
 func basinKind() *grains.Kind {
 	return grains.New("Basin",
 		grains.OnWrite(passDrop, func(_ *basin, t *grains.Turn, d drop) (none, error) {
-			catchDrop.Send(t, basinKey(d.Round, 0), d)
+			d.sendTo(t, 0)
 			return none{}, nil
 		}),
 		grains.OnWrite(catchDrop, func(b *basin, t *grains.Turn, d drop) (none, error) {
 			if left := d.FailsUntil.Sub(t.Now()); 0 < left && left <= failFor { // clocks differ
 				return none{}, errors.New("the basin is covered")
 			}
-			if last := b.Last[d.Spring]; (d.Number <= last || d.Number > last+basins) && b.Disorder == "" {
-				b.Disorder = fmt.Sprintf("drop %d of spring %d arrived after %d", d.Number, d.Spring, last)
-			}
-			b.Last[d.Spring] = d.Number
-			b.Drops++
-			if d.Number%echoEvery == 0 {
-				b.Echoes++
-				echoDrop.Send(t, springKey(d.Round, d.Spring), none{})
-			}
-			return none{}, nil
+			return b.catch(t, d)
+		}),
+		grains.OnWrite(soakDrop, func(b *basin, t *grains.SlowTurn, d drop) (none, error) {
+			pass(soakFor)
+			return b.catch(t, d)
 		}),
 		grains.OnRead(readBasin, func(b *basin, _ *grains.View, _ none) (basin, error) { return *b, nil }))
 }

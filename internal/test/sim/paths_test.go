@@ -12,9 +12,10 @@ const (
 
 // nodePaths has the paths that only the metrics of a node show.
 var nodePaths = map[path]reach.Path{
-	messageAhead:   reach.MessageAhead,
-	fetchedEntries: reach.Fetch,
-	heldGrains:     reach.Holds,
+	messageAhead:      reach.MessageAhead,
+	overflowedMessage: reach.Overflow,
+	fetchedEntries:    reach.Fetch,
+	heldGrains:        reach.Holds,
 }
 
 // countNodePaths must be called once for each node, when it stops or when the run ends.

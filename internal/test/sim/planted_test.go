@@ -38,6 +38,8 @@ var plantedBugs = map[string]bug{
 	"a commit is lost":                     {store: loseCommits},
 	"a commit is split in two":             {store: splitCommits},
 	"a part of a commit is lost":           {store: loseHalves},
+	"a stored message is overtaken":        {store: swapDrops, needs: smallInboxes},
+	"a wait for room never ends":           {store: forgetWaits, needs: smallInboxes},
 	"the log lacks a commit":               {log: spoilLog(skipCommits)},
 	"the log repeats an earlier commit":    {log: spoilLog(repeatCommits)},
 	"the end of the log is outdated":       {log: func(s *embedded.Store) storage.Store { return &lateLog{Store: s} }},
@@ -109,6 +111,9 @@ func notice(t *testing.T, b bug, memory bool) {
 // fits reports whether the bug takes effect in a plan. A bug of a kind must not be kept from the plans with
 // continuous backup, because those are most of the plans that check the order of a lock's waiters.
 func (b bug) fits(p plan) bool {
+	if b.needs != nil && !p.uses(b.needs) {
+		return false
+	}
 	if p.continuous != nil {
 		return b.store == nil
 	}
@@ -220,6 +225,29 @@ func forgetSettled(inner storage.Store) storage.Store {
 			}
 		}
 		return records
+	})
+}
+
+// swapDrops returns a store that exchanges the last two new messages of a batch, if they wait at the same basin.
+func swapDrops(inner storage.Store) storage.Store {
+	return rewriting(inner, func(b storage.Batch) []storage.Record {
+		records := slices.Clone(b.Records)
+		for i := len(records) - 1; i > 0; i-- {
+			first, second := &records[i-1], &records[i]
+			inbox := second.Key[:max(0, len(second.Key)-8)]
+			if second.Key[0] == 'm' && bytes.Contains(inbox, []byte("basin-")) && bytes.HasPrefix(first.Key, inbox) && !first.Delete && !second.Delete {
+				first.Value, second.Value = second.Value, first.Value
+				break
+			}
+		}
+		return records
+	})
+}
+
+// forgetWaits returns a store that drops the timers of springs, which continue a wait once its grain has left memory.
+func forgetWaits(inner storage.Store) storage.Store {
+	return rewriting(inner, func(b storage.Batch) []storage.Record {
+		return slices.DeleteFunc(slices.Clone(b.Records), func(r storage.Record) bool { return r.Key[0] == 't' && bytes.Contains(r.Key, []byte("spring-")) })
 	})
 }
 

@@ -71,7 +71,7 @@ func TestStandalone(t *testing.T) {
 		}
 	}
 	// Without these paths, which most suitable runs take, the checks would pass for the wrong reason.
-	for _, p := range []path{repeatedNumber, inlineCommand, jointCommit, messageAhead, passedWait} {
+	for _, p := range []path{repeatedNumber, inlineCommand, jointCommit, messageAhead, passedWait, overflowedMessage} {
 		if taken[p] == 0 && os.Getenv(seeds.Variable) == "" && !t.Failed() {
 			t.Errorf("no run has had a %s", p)
 		}
@@ -87,6 +87,7 @@ func drawStandalonePlan(seed uint64) plan {
 		latency: ms, syncTime: oneOf(d, ms, 5*ms), thinkTime: oneOf(d, 100*ms, 300*ms), accounts: 3, processors: oneOf(d, 1, 2),
 	}}
 	p.mail.Chain = runawayChain
+	p = p.withInboxes()
 	p.standalone = &standaloneSettings{connections: 1 + d.IntN(3), lastCut: d.oneIn(2) && !p.uses(memoryStore)}
 	p.schedule = drawStandaloneSchedule(d, p)
 	if p.uses(expiredSessions) {

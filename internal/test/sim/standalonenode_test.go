@@ -30,6 +30,7 @@ type bug struct {
 	log     func(*embedded.Store) storage.Store // is used instead of store in a plan with continuous backup
 	kind    func(actors.Kind) actors.Kind
 	backend func(batchBackend) batchBackend
+	needs   *variation // may be nil
 }
 
 // batchBackend is a backend that runs batches, as a node's backend does.

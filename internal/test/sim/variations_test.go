@@ -76,6 +76,8 @@ var (
 	rushedWaits = vary(variation{name: "rushed waits", cluster: 35, standalone: 35, unless: anyOf(narrowAdmission, briefResults)})
 	// The workload floods runs. Messages run ahead only between the shards of a durable store.
 	floodsOfMessages = vary(variation{name: "floods of messages", cluster: 40, standalone: 40, unless: anyOf(briefResults, memoryStore)})
+	// Inboxes are read in tiny pages, and overflow within moments.
+	smallInboxes = vary(variation{name: "small inboxes", cluster: 70, standalone: 70, needs: floodsOfMessages})
 	// Half of all processes have the older workflow until the check.
 	mixedWorkflows = vary(variation{name: "mixed workflows", cluster: 50})
 	// Only the newer program tracks the changes of the kind Advert.

@@ -23,6 +23,7 @@ const (
 	Fetch        Path = "quern_shard_transaction_fetches_total"
 	Holds        Path = "quern_shard_transactions_with_holds_total"
 	MessageAhead Path = "quern_shard_messages_ahead_total"
+	Overflow     Path = "quern_shard_messages_overflowed_total"
 )
 
 // Count returns how often the path has been taken, or 0 if the set lacks its metric.

@@ -1,0 +1,366 @@
+package actors
+
+import (
+	"cmp"
+	"log/slog"
+	"math"
+	"math/bits"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/messaging"
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+// Every waiting message has a record, and normally it is in memory too. An inbox overflows in two cases, in which the
+// messages of other grains are only in the store:
+//
+//   - A sender's first message is stuck, or the whole inbox is. That message stays in memory, and the later ones leave.
+//     The sender need not wait for room then, so one broken recipient cannot stop a broadcast for ever.
+//   - The inbox is full. That happens if very many senders are stuck, or continue at once.
+//
+// The invariant is that the messages in memory are the first ones of their sender. A span describes where the others
+// are. It takes the sender's new messages too, and is read in pages once the sender has none left in memory. A page is
+// read only after the grain's earlier changes are durable, so it lacks no message, and has none that was removed.
+//
+// Spans are not stored. A load reads all records of the inbox, page by page, and finds the spans again.
+
+// overflow describes the messages of an inbox that are only in the store.
+type overflow struct {
+	senders map[keyID]*span
+	others  *span // for the senders that have no span; nil unless the inbox has been full
+	n       int   // the number of those messages
+	// counted is the part of them for which senders must wait. It omits what has arrived for a stuck span, and each message
+	// that is read removes half a message. So senders continue at half the recipient's rate until it has caught up.
+	counted volume
+	resume  uint64 // where the first span begins that may be read, or 0
+	// A page waits for the grain's commits, of which there can be two. It covers the numbers up to requested.
+	commits   int
+	requested uint64
+	purge     *message // nil unless the store has messages that a purge has removed; see record.PurgedMessages
+}
+
+// span is a range of numbers, in which some senders' messages are only in the store. All their later messages join it.
+type span struct {
+	from, last uint64
+	created    uint64 // the shard's latest number at that time
+	inMemory   int    // the sender's earlier messages
+	stuck      bool
+}
+
+func (sp *span) readable() bool { return sp.inMemory == 0 && sp.from <= sp.last }
+
+// mayOverflow reports whether a message in g's inbox may leave memory. The other messages have their own limits.
+func (msg *message) mayOverflow(g *grain) bool {
+	return msg.GetRefusal() == nil && !msg.ofFeed() && !msg.sentBy(g)
+}
+
+func (msg *message) sender() keyID { return keyID{msg.GetFromKind(), msg.GetFromKey()} }
+
+// spanOf returns the span that has, or would have, a message, or nil.
+func (o *overflow) spanOf(msg *message) *span {
+	if o == nil {
+		return nil
+	}
+	if sp := cmp.Or(o.senders[msg.sender()], o.others); sp != nil && msg.number >= sp.from {
+		return sp
+	}
+	return nil
+}
+
+// add notes that a message is only in the store.
+func (o *overflow) add(sp *span, msg *message) {
+	sp.last = max(sp.last, msg.number)
+	o.n++
+	if !sp.stuck {
+		o.counted.add(msg.volume(), 1)
+	}
+	o.note(sp)
+}
+
+// note updates the field resume after a span has changed.
+func (o *overflow) note(sp *span) {
+	if sp.readable() && (o.resume == 0 || sp.from < o.resume) {
+		o.resume = sp.from
+	}
+}
+
+// count is like inbox.count.
+func (o *overflow) count(g *grain, msg *message, n int) {
+	if sp := o.senders[msg.sender()]; sp != nil && msg.mayOverflow(g) {
+		sp.inMemory += n
+		sp.stuck = sp.stuck && sp.inMemory > 0
+		o.note(sp)
+	}
+}
+
+// hasEarlier reports whether a grain with the given key may have a message in the store that precedes a number.
+func (o *overflow) hasEarlier(key string, number uint64) bool {
+	precedes := func(sp *span) bool { return sp != nil && sp.from <= min(sp.last, number) }
+	for sender, sp := range o.senders {
+		if sender.key == key && precedes(sp) {
+			return true
+		}
+	}
+	return precedes(o.others)
+}
+
+func (o *overflow) size() int {
+	if o == nil {
+		return 0
+	}
+	return o.n
+}
+
+func (ib *inbox) ownOverflow() *overflow {
+	if ib.overflow == nil {
+		ib.overflow = &overflow{senders: make(map[keyID]*span)}
+	}
+	return ib.overflow
+}
+
+func (ib *inbox) isLarge() bool { return ib.overflow != nil || ib.reported.Listed() }
+
+// keepArrival adds a message that has been delivered to an inbox.
+func (ml *mail) keepArrival(g *grain, ib *inbox, msg *message) (inMemory bool) {
+	if ib.isLarge() && ib.read && msg.mayOverflow(g) {
+		ml.shedIfDue(g, ib)
+		ml.renumber(msg)
+		if ml.leaveInStore(g, ib, msg) {
+			ml.shard.counts.overflowed.Add(1)
+			ml.addToCommit(g, ib, msg)
+			ml.noteBacklog(g, ib)
+			return false
+		}
+	}
+	ml.keep(g, ib, msg)
+	return true
+}
+
+// leaveInStore reports whether the newest message of an inbox must stay out of memory, and then adds it to a span.
+func (ml *mail) leaveInStore(g *grain, ib *inbox, msg *message) bool {
+	if !ml.shard.rt.gated || !msg.mayOverflow(g) {
+		return false
+	}
+	sp := ib.overflow.spanOf(msg)
+	if sp == nil {
+		if ml.fullness(ib) < 1 && !ib.overflow.hasPurged(msg) {
+			return false
+		}
+		sp = &span{from: msg.number}
+		ib.ownOverflow().others = sp
+	}
+	if sp == ib.overflow.others {
+		sp.stuck = ml.stuckAt(ib) <= ml.shard.now()
+	}
+	ib.overflow.add(sp, msg)
+	return true
+}
+
+// stuckAt returns the time from which a whole inbox counts as stuck, unless it takes a message by then. A grain that
+// waits for another is never stuck.
+func (ml *mail) stuckAt(ib *inbox) int64 {
+	if rt := ml.shard.rt; rt.gated && ib.waits.line() == nil {
+		return ib.movedAt + rt.cfg.Mail.Stuck.Milliseconds()
+	}
+	return messaging.Never
+}
+
+// stuckFailures returns the time up to which a message must have first failed for its sender to be stuck.
+func (ml *mail) stuckFailures() int64 {
+	if rt := ml.shard.rt; rt.gated {
+		return ml.shard.now() - rt.cfg.Mail.Stuck.Milliseconds()
+	}
+	return math.MinInt64
+}
+
+// shedIfDue limits the calls of shed, which visits all messages.
+func (ml *mail) shedIfDue(g *grain, ib *inbox) {
+	if now := ml.shard.now(); now >= ib.shedAt {
+		ib.shedAt = now + min(time.Second, ml.shard.rt.cfg.Mail.Stuck).Milliseconds()
+		ml.shed(g, ib)
+	}
+}
+
+// shed removes the messages of stuck senders from memory, except for the first of each.
+func (ml *mail) shed(g *grain, ib *inbox) {
+	s := ml.shard
+	allStuck, failedBy := ml.stuckAt(ib) <= s.now(), ml.stuckFailures()
+	isStuck := func(msg *message) bool {
+		return (allStuck || (msg.failedAt != 0 && msg.failedAt <= failedBy)) && !msg.kept() && msg.mayOverflow(g)
+	}
+	if !slices.ContainsFunc(ib.messages, isStuck) {
+		return
+	}
+	stuck, weight, inStore := make(map[keyID]*span), ib.weight(), ib.overflow.size()
+	staying := make([]*message, 0, len(ib.messages))
+	earlier := make(map[keyID]int) // the messages that stay, for each sender
+	for _, msg := range ib.messages {
+		from := msg.sender()
+		sp, senderIsStuck := stuck[from]
+		if !msg.mayOverflow(g) {
+			staying = append(staying, msg)
+			continue
+		}
+		if !senderIsStuck {
+			staying = append(staying, msg)
+			earlier[from]++
+			if isStuck(msg) {
+				stuck[from] = ib.overflow.markStuck(from)
+			}
+			continue
+		}
+		if sp == nil || msg.number < sp.from {
+			sp = ib.ownOverflow().extendDown(from, msg.number, s.numbers.next())
+			stuck[from] = sp
+		}
+		sp.inMemory = earlier[from] + 1
+		ib.count(g, msg, -1)
+		ib.failing.forget(msg)
+		ib.overflow.add(sp, msg)
+	}
+	ib.messages = slices.Clone(staying) // frees the capacity
+	ib.skipped = nil
+	s.residents.charge(ib.weight() - weight)
+	if inStore == 0 && ib.overflow.size() > 0 {
+		s.rt.messageMonitor.Log("overflow", g.address().kind, "").Warn("grain is stuck; its messages wait on disk, and their senders continue; see quern grain show",
+			slog.String("kind", g.address().kind), slog.String("key", g.address().key))
+	}
+}
+
+// markStuck marks and returns the span of a sender, if it has one.
+func (o *overflow) markStuck(sender keyID) *span {
+	if o == nil || o.senders[sender] == nil {
+		return nil
+	}
+	sp := o.senders[sender]
+	if !sp.stuck {
+		sp.stuck, o.counted = true, volume{}
+	}
+	return sp
+}
+
+// extendDown gives a stuck sender a span that begins at a number, and covers all its messages in the store.
+func (o *overflow) extendDown(sender keyID, from, created uint64) *span {
+	sp := &span{from: from, created: created, stuck: true}
+	if was := cmp.Or(o.senders[sender], o.others); was != nil {
+		sp.last = was.last
+	}
+	o.senders[sender] = sp
+	return sp
+}
+
+// refillIfDue requests the next page of the overflow once no older message can run.
+func (ml *mail) refillIfDue(g *grain, ib *inbox) {
+	s, o := ml.shard, ib.overflow
+	if o.resume == 0 || o.commits > 0 || !ib.read || g.extra.loadInbox {
+		return
+	}
+	if next := ib.next(s.now()); (next != nil && next.number < o.resume) || ml.fullness(ib) >= 1 {
+		return
+	}
+	o.requested, o.commits = s.numbers.latest(), bits.OnesCount(uint(g.flags&(dirty|committing)))
+	if o.commits == 0 {
+		ml.wantPage(g)
+	}
+}
+
+// refillAfterCommit follows each commit of a grain that has an overflow.
+func (ml *mail) refillAfterCommit(g *grain, o *overflow) {
+	if o.commits == 0 {
+		return
+	}
+	o.commits--
+	if o.commits == 0 && !g.is(dropped) {
+		ml.wantPage(g)
+	}
+}
+
+// refill moves the messages of a page into memory, if their spans may be read.
+func (ml *mail) refill(g *grain, ib *inbox, page *inboxPage) {
+	o := ib.overflow
+	if o == nil {
+		return
+	}
+	covers := func(sp *span) bool {
+		return sp != nil && sp.readable() && sp.from >= page.from && sp.created <= page.latest
+	}
+	taken := slices.DeleteFunc(page.messages, func(msg *message) bool {
+		return msg.number > page.latest || !msg.mayOverflow(g) || !covers(o.spanOf(msg))
+	})
+	for sp := range o.spans {
+		if covers(sp) {
+			sp.from = max(sp.from, min(page.end, page.latest+1))
+		}
+	}
+	var read volume
+	for _, msg := range taken {
+		read.add(msg.volume(), 1)
+		if o.hasPurged(msg) {
+			msg.gone = true
+			ml.addToCommit(g, ib, msg)
+		} else {
+			ml.addLoaded(g, ib, msg)
+		}
+	}
+	o.n -= read.n
+	o.counted = volume{n: max(0, o.counted.n-(read.n+1)/2), bytes: max(0, o.counted.bytes-read.bytes/2)}
+	slices.SortFunc(ib.messages, func(a, b *message) int { return cmp.Compare(a.number, b.number) })
+	ib.skipped = nil
+	ml.trimOverflow(g, ib)
+}
+
+// spans yields all spans.
+func (o *overflow) spans(yield func(*span) bool) {
+	for _, sp := range o.senders {
+		if !yield(sp) {
+			return
+		}
+	}
+	if o.others != nil {
+		yield(o.others)
+	}
+}
+
+// trimOverflow removes the spans that have been read, and the mark of a purge that is complete.
+func (ml *mail) trimOverflow(g *grain, ib *inbox) {
+	o := ib.overflow
+	if o.others != nil && o.others.from > o.others.last {
+		o.others = nil
+	}
+	for sender, sp := range o.senders {
+		if sp.from > sp.last && (o.others == nil || o.others.from >= sp.from) { // or else others would read its messages again
+			delete(o.senders, sender)
+		}
+	}
+	first := uint64(math.MaxUint64)
+	o.resume = 0
+	for sp := range o.spans {
+		o.note(sp)
+		first = min(first, sp.from)
+	}
+	if mark := o.purge; mark != nil && first > mark.GetOriginNumber() {
+		o.purge, mark.gone = nil, true
+		ml.addToCommit(g, ib, mark)
+	}
+	if o.others == nil && len(o.senders) == 0 {
+		ib.overflow = nil
+	}
+}
+
+// purgeOverflow removes the messages of the overflow up to a number. They may be too many for one commit, so the
+// purge stores a mark, and their pages are deleted instead of being run.
+func (ml *mail) purgeOverflow(g *grain, ib *inbox, upTo uint64) {
+	o, at := ib.overflow, g.address()
+	if o.purge == nil {
+		o.purge = &message{number: record.PurgedMessages}
+	}
+	record.MarkPurgedMessages(&o.purge.MessageRecord, at.kind, at.key, upTo)
+	o.counted = volume{}
+	ml.addToCommit(g, ib, o.purge)
+	ml.noteBacklog(g, ib)
+}
+
+func (o *overflow) hasPurged(msg *message) bool {
+	return o != nil && o.purge != nil && msg.number <= o.purge.GetOriginNumber()
+}
