@@ -14,7 +14,7 @@ import (
 )
 
 type clusterCommands struct {
-	Status   statusCommand   `cmd:"" help:"List the nodes, the number of shards that each owns, and the shards that are moving."`
+	Status   statusCommand   `cmd:"" help:"List the nodes, the number of shards that each owns, the shards that are moving, and which nodes may be stopped."`
 	Where    whereCommand    `cmd:"" help:"Print which node owns a key."`
 	Drain    drainCommand    `cmd:"" help:"Move a node's shards and its vote to other nodes. The node accepts no shards until it restarts or is uncordoned."`
 	Cordon   cordonCommand   `cmd:"" help:"Stop assigning new shards to a node, even after it restarts."`
@@ -61,6 +61,20 @@ type statusNode struct {
 	// Voter is true if the store counts on the replica's vote, whatever the replica's state is.
 	Voter bool   `json:"voter,omitempty"`
 	Zone  string `json:"zone,omitempty"`
+	// The verdict is nil for a single node.
+	*statusStop
+}
+
+type statusStop struct {
+	MayStop    bool   `json:"may_stop"`
+	StopReason string `json:"stop_reason"`
+}
+
+func stopOf(v *quernv1.StopVerdict) *statusStop {
+	if v == nil {
+		return nil
+	}
+	return &statusStop{v.GetSafe(), v.GetReason()}
 }
 
 type statusMove struct {
@@ -84,7 +98,7 @@ type statusReceived struct {
 // Run lists the nodes.
 func (k *statusCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
-		s, err := c.Status(ctx)
+		s, err := judgedStatus(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -107,6 +121,7 @@ func statusOf(s *quernv1.ClusterServiceStatusResponse) statusResult {
 		r.Nodes = append(r.Nodes, statusNode{
 			n.GetNode(), n.GetAddr(), n.GetState(), n.GetShards(), n.GetKinds(), n.GetAccess(), n.GetAccessEnforced(), n.GetShardsPaused(),
 			n.GetShardsReadOnly(), movesOf(n), receivedOf(n), n.GetReplica(), n.GetLeadsStore(), n.GetAccessUnknown(), n.GetVoter(), n.GetZone(),
+			stopOf(n.GetStop()),
 		})
 	}
 	return r
@@ -166,6 +181,7 @@ func (a *app) printStatus(s statusResult) {
 		fmt.Fprintln(t)
 	}
 	_ = t.Flush() // a.out has the error
+	a.printStops(s.Nodes)
 	a.printMoves(s.Nodes)
 	var paused, readOnly uint32
 	for _, n := range s.Nodes {
@@ -179,6 +195,26 @@ func (a *app) printStatus(s statusResult) {
 		fmt.Fprintf(a.stdout, "\ngrains are paused in %d of %d shards: run quern grain resume to deliver their messages\n", paused, s.ShardsTotal)
 	}
 	a.printAccess(s.Nodes)
+}
+
+// printStops prints the verdict on each node that is not down. Nodes with the same verdict share a line.
+func (a *app) printStops(nodes []statusNode) {
+	by, order := make(map[statusStop][]string), []statusStop(nil)
+	for _, n := range nodes {
+		if n.statusStop == nil || n.State == "unreachable" {
+			continue
+		}
+		if by[*n.statusStop] == nil {
+			order = append(order, *n.statusStop)
+		}
+		by[*n.statusStop] = append(by[*n.statusStop], n.Node)
+	}
+	if len(order) > 0 {
+		fmt.Fprintln(a.stdout)
+	}
+	for _, v := range order {
+		fmt.Fprintln(a.stdout, stopText(strings.Join(by[v], " or "), &quernv1.StopVerdict{Safe: v.MayStop, Reason: v.StopReason}))
+	}
 }
 
 // printMoves prints which shards are moving and why, and how long recent moves delayed calls.

@@ -2,6 +2,7 @@ package command
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/internal/text/duration"
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -19,7 +21,7 @@ type (
 	}
 	drainCommand struct {
 		namedNode
-		Wait optionalDuration `placeholder:"[D]" help:"Wait until the node has no shards, and print the progress. Give up after D, or after 1h if D is omitted."`
+		Wait optionalDuration `placeholder:"[D]" help:"Wait until the node may be stopped, and print the progress. Fail if its stop would take the cluster down. Give up after D, or after 1h if D is omitted."`
 	}
 	cordonCommand   struct{ namedNode }
 	uncordonCommand struct{ namedNode }
@@ -64,42 +66,77 @@ func (k *drainCommand) Run(ctx context.Context, a *app) error {
 		if err := c.SetNodeState(ctx, k.Node, "draining"); err != nil {
 			return err
 		}
-		if err := a.awaitDrained(ctx, c, k.Node); err != nil {
+		verdict, err := a.awaitDrained(ctx, c, k.Node)
+		if err != nil {
 			return err
 		}
-		k.print(a, k.Node+" has no shards", nodeState{k.Node, "draining"})
+		k.print(a, stopText(k.Node, verdict), struct {
+			nodeState
+			statusStop
+		}{nodeState{k.Node, "draining"}, *stopOf(verdict)})
 		return nil
 	})
 }
 
-// awaitDrained waits until a node has no shards. It prints the number of remaining shards to
-// stderr whenever that number changes.
-func (a *app) awaitDrained(ctx context.Context, c connection, name string) error {
+// awaitDrained waits until a node may be stopped, and returns that verdict. It fails if only an operator can remove the
+// obstacle, unless the node still has shards, which a new node would take. It prints each change of the obstacle to stderr.
+func (a *app) awaitDrained(ctx context.Context, c connection, name string) (*quernv1.StopVerdict, error) {
 	again := time.NewTicker(drainPoll)
 	defer again.Stop()
-	for last := uint32(0); ; {
-		s, err := c.Status(ctx)
+	for last, began := "", false; ; {
+		s, err := judgedStatus(ctx, c)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		node := nodeNamed(s, name)
-		remaining := node.GetShards()
-		if remaining == 0 {
-			return nil
+		verdict, remaining := node.GetStop(), node.GetShards()
+		isDraining := node.GetState() == "draining"
+		switch {
+		case node == nil:
+			return &quernv1.StopVerdict{Safe: true, Reason: "it has left the cluster"}, nil
+		case verdict.GetSafe():
+			return verdict, nil
+		case remaining > 0 && node.GetState() == wire.StateUnreachable:
+			return nil, fmt.Errorf("%s stopped responding before it had handed over %d shards; the other nodes will take them over", name, remaining)
+		case began && node.GetState() == "ready":
+			return nil, fmt.Errorf("the drain of %s has ended, because the node was restarted or uncordoned", name)
+		case remaining == 0 && !verdict.GetTemporary() && (isDraining || node.GetState() == wire.StateUnreachable):
+			return nil, errors.New(stopText(name, verdict))
 		}
-		if node.GetState() == "unreachable" {
-			return fmt.Errorf("%s stopped responding before it had handed over %d shards; the other nodes will take them over", name, remaining)
+		began = began || isDraining
+		progress := stopText(name, verdict)
+		if remaining > 0 && verdict.GetTemporary() {
+			progress = fmt.Sprintf("%s has %d shards left", name, remaining)
 		}
-		if remaining != last {
-			fmt.Fprintf(a.stderr, "%s has %d shards left\n", name, remaining)
-			last = remaining
+		if began && progress != last {
+			fmt.Fprintln(a.stderr, progress)
+			last = progress
 		}
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			return ctx.Err()
+			return nil, ctx.Err()
 		}
 	}
+}
+
+// judgedStatus returns the cluster's status with the verdicts. It applies the rule itself, so that the release of
+// the responding node does not matter.
+func judgedStatus(ctx context.Context, c connection) (*quernv1.ClusterServiceStatusResponse, error) {
+	s, err := c.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	wire.JudgeStops(s)
+	return s, nil
+}
+
+// stopText does not begin with the name, by which scripts find the row of a node in the status.
+func stopText(node string, v *quernv1.StopVerdict) string {
+	if v.GetSafe() {
+		return "you may stop " + node + ": " + v.GetReason()
+	}
+	return "do not stop " + node + ": " + v.GetReason()
 }
 
 // nodeNamed returns nil if the node has left the cluster.

@@ -11,6 +11,7 @@ import (
 	"weak"
 
 	"github.com/quern-io/quern/internal/node/health"
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -34,6 +35,7 @@ func (n *Node) survey(ctx context.Context, after map[string]int64) health.Survey
 		return s
 	}
 	s.Reports = append(n.surveyAbsent(ctx, s.Absent()), s.Reports...)
+	wire.JudgeStops(s.Status)
 	v := n.member.seen()
 	for _, m := range v.Members {
 		if m.Passing {

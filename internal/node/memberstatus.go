@@ -125,6 +125,7 @@ func (m *member) describeMoves(to *quernv1.ClusterNode) {
 func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusResponse {
 	out := m.statusFrom(func(node, addr string) (*quernv1.ClusterNode, error) { return m.askNode(ctx, node, addr) })
 	m.describeAbsent(ctx, out.GetNodes())
+	wire.JudgeStops(out)
 	return out
 }
 

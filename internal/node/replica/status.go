@@ -11,10 +11,8 @@ import (
 	"github.com/quern-io/quern/storage/replicated"
 )
 
-// These are the states of a node's replica, as the CLI displays them. See also wire.ReplicaAway.
+// These are the states of a replica that has trouble, as the CLI displays them. Package wire has the others.
 const (
-	replicaVotes   = "votes"   // a voter; a majority of voters acknowledges each commit
-	replicaCopy    = "copy"    // up to date, but not a voter
 	replicaBehind  = "behind"  // missing recent commits
 	replicaFilling = "filling" // catching up
 	replicaFailing = "failing" // unable to commit
@@ -28,7 +26,7 @@ func (r *Replica) state() string {
 	case err != nil:
 		return replicaFailing
 	default:
-		return replicaCopy
+		return wire.ReplicaCopy
 	}
 }
 
@@ -103,8 +101,8 @@ func (r *Replica) Describe(to *quernv1.ClusterNode) {
 	s := r.store.Load()
 	to.HandingOverVote = r.cfg.View().Self.State == cluster.Draining && !s.HandedOver()
 	for _, m := range s.Members() {
-		if m.ID == s.Member() && m.Votes && to.GetReplica() == replicaCopy {
-			to.Replica = replicaVotes
+		if m.ID == s.Member() && m.Votes && to.GetReplica() == wire.ReplicaCopy {
+			to.Replica = wire.ReplicaVotes
 		}
 		if node, _ := r.find(m.ID); node != "" && m.Behind > behindEntries {
 			to.ReplicasBehind = append(to.ReplicasBehind, node)
@@ -115,7 +113,7 @@ func (r *Replica) Describe(to *quernv1.ClusterNode) {
 // KeepsVote takes the description of a draining voter, and reports whether it has given up on handing over its vote.
 // That happens if no leader has answered it.
 func KeepsVote(n *quernv1.ClusterNode) bool {
-	return !n.GetHandingOverVote() && n.GetReplica() != replicaCopy
+	return !n.GetHandingOverVote() && n.GetReplica() != wire.ReplicaCopy
 }
 
 // DescribeCluster marks the voters and the replicas that are behind or down. It adds the zones, and the nodes that have a
@@ -134,7 +132,7 @@ func (r *Replica) DescribeCluster(out *quernv1.ClusterServiceStatusResponse) {
 		switch state := n.GetReplica(); {
 		case n.GetState() == wire.StateUnreachable:
 			n.Replica = wire.ReplicaAway
-		case (state == replicaCopy || state == replicaVotes) && slices.Contains(behind, n.GetNode()):
+		case (state == wire.ReplicaCopy || state == wire.ReplicaVotes) && slices.Contains(behind, n.GetNode()):
 			n.Replica = replicaBehind
 		}
 	}

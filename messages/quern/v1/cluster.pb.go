@@ -293,8 +293,10 @@ type ClusterNode struct {
 	Voter bool `protobuf:"varint,25,opt,name=voter,proto3" json:"voter,omitempty"`
 	// The node is draining, and is waiting for its vote to move.
 	HandingOverVote bool `protobuf:"varint,26,opt,name=handing_over_vote,json=handingOverVote,proto3" json:"handing_over_vote,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Whether the node may be stopped. Unset for a single node.
+	Stop          *StopVerdict `protobuf:"bytes,27,opt,name=stop,proto3" json:"stop,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterNode) Reset() {
@@ -509,6 +511,77 @@ func (x *ClusterNode) GetHandingOverVote() bool {
 	return false
 }
 
+func (x *ClusterNode) GetStop() *StopVerdict {
+	if x != nil {
+		return x.Stop
+	}
+	return nil
+}
+
+// StopVerdict says whether a node may be stopped. It assumes that all other nodes stay as they are.
+type StopVerdict struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node neither has nor accepts shards, and the store keeps its majority without the node.
+	Safe bool `protobuf:"varint,1,opt,name=safe,proto3" json:"safe,omitempty"`
+	// Why, as a text for people.
+	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// The obstacle is expected to pass without an operator's help.
+	Temporary     bool `protobuf:"varint,3,opt,name=temporary,proto3" json:"temporary,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StopVerdict) Reset() {
+	*x = StopVerdict{}
+	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StopVerdict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StopVerdict) ProtoMessage() {}
+
+func (x *StopVerdict) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StopVerdict.ProtoReflect.Descriptor instead.
+func (*StopVerdict) Descriptor() ([]byte, []int) {
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *StopVerdict) GetSafe() bool {
+	if x != nil {
+		return x.Safe
+	}
+	return false
+}
+
+func (x *StopVerdict) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *StopVerdict) GetTemporary() bool {
+	if x != nil {
+		return x.Temporary
+	}
+	return false
+}
+
 // BackupStatus describes a node's backup target (--backup-dir) and its schedule.
 type BackupStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -537,7 +610,7 @@ type BackupStatus struct {
 
 func (x *BackupStatus) Reset() {
 	*x = BackupStatus{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	mi := &file_quern_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -549,7 +622,7 @@ func (x *BackupStatus) String() string {
 func (*BackupStatus) ProtoMessage() {}
 
 func (x *BackupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[5]
+	mi := &file_quern_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -562,7 +635,7 @@ func (x *BackupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
 func (*BackupStatus) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BackupStatus) GetEverySeconds() float64 {
@@ -646,7 +719,7 @@ type ShardArrival struct {
 
 func (x *ShardArrival) Reset() {
 	*x = ShardArrival{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[6]
+	mi := &file_quern_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -658,7 +731,7 @@ func (x *ShardArrival) String() string {
 func (*ShardArrival) ProtoMessage() {}
 
 func (x *ShardArrival) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[6]
+	mi := &file_quern_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -671,7 +744,7 @@ func (x *ShardArrival) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardArrival.ProtoReflect.Descriptor instead.
 func (*ShardArrival) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ShardArrival) GetShards() []uint32 {
@@ -718,7 +791,7 @@ type ShardMove struct {
 
 func (x *ShardMove) Reset() {
 	*x = ShardMove{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[7]
+	mi := &file_quern_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -730,7 +803,7 @@ func (x *ShardMove) String() string {
 func (*ShardMove) ProtoMessage() {}
 
 func (x *ShardMove) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[7]
+	mi := &file_quern_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -743,7 +816,7 @@ func (x *ShardMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardMove.ProtoReflect.Descriptor instead.
 func (*ShardMove) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ShardMove) GetShard() uint32 {
@@ -783,7 +856,7 @@ type ClusterServiceWhereRequest struct {
 
 func (x *ClusterServiceWhereRequest) Reset() {
 	*x = ClusterServiceWhereRequest{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[8]
+	mi := &file_quern_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -795,7 +868,7 @@ func (x *ClusterServiceWhereRequest) String() string {
 func (*ClusterServiceWhereRequest) ProtoMessage() {}
 
 func (x *ClusterServiceWhereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[8]
+	mi := &file_quern_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -808,7 +881,7 @@ func (x *ClusterServiceWhereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceWhereRequest.ProtoReflect.Descriptor instead.
 func (*ClusterServiceWhereRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ClusterServiceWhereRequest) GetKey() string {
@@ -831,7 +904,7 @@ type ClusterServiceWhereResponse struct {
 
 func (x *ClusterServiceWhereResponse) Reset() {
 	*x = ClusterServiceWhereResponse{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[9]
+	mi := &file_quern_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -843,7 +916,7 @@ func (x *ClusterServiceWhereResponse) String() string {
 func (*ClusterServiceWhereResponse) ProtoMessage() {}
 
 func (x *ClusterServiceWhereResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[9]
+	mi := &file_quern_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -856,7 +929,7 @@ func (x *ClusterServiceWhereResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceWhereResponse.ProtoReflect.Descriptor instead.
 func (*ClusterServiceWhereResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ClusterServiceWhereResponse) GetKey() string {
@@ -904,7 +977,7 @@ type ClusterServiceRoutesRequest struct {
 
 func (x *ClusterServiceRoutesRequest) Reset() {
 	*x = ClusterServiceRoutesRequest{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[10]
+	mi := &file_quern_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -916,7 +989,7 @@ func (x *ClusterServiceRoutesRequest) String() string {
 func (*ClusterServiceRoutesRequest) ProtoMessage() {}
 
 func (x *ClusterServiceRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[10]
+	mi := &file_quern_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -929,7 +1002,7 @@ func (x *ClusterServiceRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceRoutesRequest.ProtoReflect.Descriptor instead.
 func (*ClusterServiceRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ClusterServiceRoutesRequest) GetVersion() uint64 {
@@ -956,7 +1029,7 @@ type ClusterServiceRoutesResponse struct {
 
 func (x *ClusterServiceRoutesResponse) Reset() {
 	*x = ClusterServiceRoutesResponse{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[11]
+	mi := &file_quern_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -968,7 +1041,7 @@ func (x *ClusterServiceRoutesResponse) String() string {
 func (*ClusterServiceRoutesResponse) ProtoMessage() {}
 
 func (x *ClusterServiceRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[11]
+	mi := &file_quern_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -981,7 +1054,7 @@ func (x *ClusterServiceRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterServiceRoutesResponse.ProtoReflect.Descriptor instead.
 func (*ClusterServiceRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ClusterServiceRoutesResponse) GetVersion() uint64 {
@@ -1035,7 +1108,7 @@ type ClusterMember struct {
 
 func (x *ClusterMember) Reset() {
 	*x = ClusterMember{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[12]
+	mi := &file_quern_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1047,7 +1120,7 @@ func (x *ClusterMember) String() string {
 func (*ClusterMember) ProtoMessage() {}
 
 func (x *ClusterMember) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[12]
+	mi := &file_quern_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1060,7 +1133,7 @@ func (x *ClusterMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMember.ProtoReflect.Descriptor instead.
 func (*ClusterMember) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ClusterMember) GetNode() string {
@@ -1104,7 +1177,7 @@ type ShardRoute struct {
 
 func (x *ShardRoute) Reset() {
 	*x = ShardRoute{}
-	mi := &file_quern_v1_cluster_proto_msgTypes[13]
+	mi := &file_quern_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1116,7 +1189,7 @@ func (x *ShardRoute) String() string {
 func (*ShardRoute) ProtoMessage() {}
 
 func (x *ShardRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_cluster_proto_msgTypes[13]
+	mi := &file_quern_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1129,7 +1202,7 @@ func (x *ShardRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardRoute.ProtoReflect.Descriptor instead.
 func (*ShardRoute) Descriptor() ([]byte, []int) {
-	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ShardRoute) GetShard() uint32 {
@@ -1169,7 +1242,7 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\adurable\x18\x03 \x01(\bR\adurable\x12+\n" +
 	"\x05nodes\x18\x04 \x03(\v2\x15.quern.v1.ClusterNodeR\x05nodes\x12!\n" +
 	"\fshards_total\x18\x05 \x01(\rR\vshardsTotal\x12!\n" +
-	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\x9b\a\n" +
+	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\xc6\a\n" +
 	"\vClusterNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -1199,8 +1272,13 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\x10shards_read_only\x18\x17 \x01(\rR\x0eshardsReadOnly\x12\x12\n" +
 	"\x04zone\x18\x18 \x01(\tR\x04zone\x12\x14\n" +
 	"\x05voter\x18\x19 \x01(\bR\x05voter\x12*\n" +
-	"\x11handing_over_vote\x18\x1a \x01(\bR\x0fhandingOverVoteB\x12\n" +
-	"\x10_disk_free_bytes\"\xa6\x02\n" +
+	"\x11handing_over_vote\x18\x1a \x01(\bR\x0fhandingOverVote\x12)\n" +
+	"\x04stop\x18\x1b \x01(\v2\x15.quern.v1.StopVerdictR\x04stopB\x12\n" +
+	"\x10_disk_free_bytes\"W\n" +
+	"\vStopVerdict\x12\x12\n" +
+	"\x04safe\x18\x01 \x01(\bR\x04safe\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1c\n" +
+	"\ttemporary\x18\x03 \x01(\bR\ttemporary\"\xa6\x02\n" +
 	"\fBackupStatus\x12#\n" +
 	"\revery_seconds\x18\x01 \x01(\x01R\feverySeconds\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x1f\n" +
@@ -1270,43 +1348,45 @@ func file_quern_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_quern_v1_cluster_proto_rawDescData
 }
 
-var file_quern_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_quern_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_quern_v1_cluster_proto_goTypes = []any{
 	(*ClusterServiceSetNodeStateRequest)(nil),  // 0: quern.v1.ClusterServiceSetNodeStateRequest
 	(*ClusterServiceSetNodeStateResponse)(nil), // 1: quern.v1.ClusterServiceSetNodeStateResponse
 	(*ClusterServiceStatusRequest)(nil),        // 2: quern.v1.ClusterServiceStatusRequest
 	(*ClusterServiceStatusResponse)(nil),       // 3: quern.v1.ClusterServiceStatusResponse
 	(*ClusterNode)(nil),                        // 4: quern.v1.ClusterNode
-	(*BackupStatus)(nil),                       // 5: quern.v1.BackupStatus
-	(*ShardArrival)(nil),                       // 6: quern.v1.ShardArrival
-	(*ShardMove)(nil),                          // 7: quern.v1.ShardMove
-	(*ClusterServiceWhereRequest)(nil),         // 8: quern.v1.ClusterServiceWhereRequest
-	(*ClusterServiceWhereResponse)(nil),        // 9: quern.v1.ClusterServiceWhereResponse
-	(*ClusterServiceRoutesRequest)(nil),        // 10: quern.v1.ClusterServiceRoutesRequest
-	(*ClusterServiceRoutesResponse)(nil),       // 11: quern.v1.ClusterServiceRoutesResponse
-	(*ClusterMember)(nil),                      // 12: quern.v1.ClusterMember
-	(*ShardRoute)(nil),                         // 13: quern.v1.ShardRoute
+	(*StopVerdict)(nil),                        // 5: quern.v1.StopVerdict
+	(*BackupStatus)(nil),                       // 6: quern.v1.BackupStatus
+	(*ShardArrival)(nil),                       // 7: quern.v1.ShardArrival
+	(*ShardMove)(nil),                          // 8: quern.v1.ShardMove
+	(*ClusterServiceWhereRequest)(nil),         // 9: quern.v1.ClusterServiceWhereRequest
+	(*ClusterServiceWhereResponse)(nil),        // 10: quern.v1.ClusterServiceWhereResponse
+	(*ClusterServiceRoutesRequest)(nil),        // 11: quern.v1.ClusterServiceRoutesRequest
+	(*ClusterServiceRoutesResponse)(nil),       // 12: quern.v1.ClusterServiceRoutesResponse
+	(*ClusterMember)(nil),                      // 13: quern.v1.ClusterMember
+	(*ShardRoute)(nil),                         // 14: quern.v1.ShardRoute
 }
 var file_quern_v1_cluster_proto_depIdxs = []int32{
 	4,  // 0: quern.v1.ClusterServiceStatusResponse.nodes:type_name -> quern.v1.ClusterNode
-	7,  // 1: quern.v1.ClusterNode.moves:type_name -> quern.v1.ShardMove
-	6,  // 2: quern.v1.ClusterNode.arrivals:type_name -> quern.v1.ShardArrival
-	5,  // 3: quern.v1.ClusterNode.backups:type_name -> quern.v1.BackupStatus
-	12, // 4: quern.v1.ClusterServiceRoutesResponse.members:type_name -> quern.v1.ClusterMember
-	13, // 5: quern.v1.ClusterServiceRoutesResponse.routes:type_name -> quern.v1.ShardRoute
-	2,  // 6: quern.v1.ClusterService.Status:input_type -> quern.v1.ClusterServiceStatusRequest
-	8,  // 7: quern.v1.ClusterService.Where:input_type -> quern.v1.ClusterServiceWhereRequest
-	10, // 8: quern.v1.ClusterService.Routes:input_type -> quern.v1.ClusterServiceRoutesRequest
-	0,  // 9: quern.v1.ClusterService.SetNodeState:input_type -> quern.v1.ClusterServiceSetNodeStateRequest
-	3,  // 10: quern.v1.ClusterService.Status:output_type -> quern.v1.ClusterServiceStatusResponse
-	9,  // 11: quern.v1.ClusterService.Where:output_type -> quern.v1.ClusterServiceWhereResponse
-	11, // 12: quern.v1.ClusterService.Routes:output_type -> quern.v1.ClusterServiceRoutesResponse
-	1,  // 13: quern.v1.ClusterService.SetNodeState:output_type -> quern.v1.ClusterServiceSetNodeStateResponse
-	10, // [10:14] is the sub-list for method output_type
-	6,  // [6:10] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	8,  // 1: quern.v1.ClusterNode.moves:type_name -> quern.v1.ShardMove
+	7,  // 2: quern.v1.ClusterNode.arrivals:type_name -> quern.v1.ShardArrival
+	6,  // 3: quern.v1.ClusterNode.backups:type_name -> quern.v1.BackupStatus
+	5,  // 4: quern.v1.ClusterNode.stop:type_name -> quern.v1.StopVerdict
+	13, // 5: quern.v1.ClusterServiceRoutesResponse.members:type_name -> quern.v1.ClusterMember
+	14, // 6: quern.v1.ClusterServiceRoutesResponse.routes:type_name -> quern.v1.ShardRoute
+	2,  // 7: quern.v1.ClusterService.Status:input_type -> quern.v1.ClusterServiceStatusRequest
+	9,  // 8: quern.v1.ClusterService.Where:input_type -> quern.v1.ClusterServiceWhereRequest
+	11, // 9: quern.v1.ClusterService.Routes:input_type -> quern.v1.ClusterServiceRoutesRequest
+	0,  // 10: quern.v1.ClusterService.SetNodeState:input_type -> quern.v1.ClusterServiceSetNodeStateRequest
+	3,  // 11: quern.v1.ClusterService.Status:output_type -> quern.v1.ClusterServiceStatusResponse
+	10, // 12: quern.v1.ClusterService.Where:output_type -> quern.v1.ClusterServiceWhereResponse
+	12, // 13: quern.v1.ClusterService.Routes:output_type -> quern.v1.ClusterServiceRoutesResponse
+	1,  // 14: quern.v1.ClusterService.SetNodeState:output_type -> quern.v1.ClusterServiceSetNodeStateResponse
+	11, // [11:15] is the sub-list for method output_type
+	7,  // [7:11] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_cluster_proto_init() }
@@ -1315,14 +1395,14 @@ func file_quern_v1_cluster_proto_init() {
 		return
 	}
 	file_quern_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
-	file_quern_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
+	file_quern_v1_cluster_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_cluster_proto_rawDesc), len(file_quern_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
