@@ -249,7 +249,7 @@ func TestStatusWithoutMajority(t *testing.T) {
 				t.Errorf("the nodes are %q, want %q", got, want)
 			}
 		}
-		if !f.reports("a2", "replicas that are down: 2") {
+		if !f.reports("a2", "2 replicas are down") {
 			t.Errorf("the findings are %v", activity.GetFindings())
 		}
 		for name := range f.nodes {

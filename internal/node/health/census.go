@@ -130,7 +130,7 @@ func (c *Census) countBlocked(ctx context.Context, t *tally) {
 	}
 	in := &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_phase", From: "blocked,0", To: "blocked,9000000000000000"}
 	t.metric, t.value = "quern_workflow_blocked_runs", c.scan(ctx, t, in, maxBlocked, &run)
-	t.what = fmt.Sprintf("%s/%s is blocked: %.300s; blocked runs of this kind: at least %d", t.kind, t.key, run.Problem, t.value)
+	t.what = fmt.Sprintf("%s/%s is blocked: %.300s", t.kind, t.key, run.Problem) + counted(t.value, "", "; at least %d runs of this kind are blocked")
 	t.condition = problem.RunsBlocked
 	if run.UndoFailed {
 		t.condition = problem.UndoFailed
@@ -147,7 +147,7 @@ func (c *Census) findOldest(ctx context.Context, t *tally) {
 		t.value = max(0, c.Now().Unix()-q.Oldest)
 	}
 	age := time.Duration(t.value) * time.Second
-	t.what = fmt.Sprintf("a job of %s/%s has been due for %v; waiting jobs: %d, running: %d", t.kind, t.key, age, q.Waiting, q.Running)
+	t.what = fmt.Sprintf("a job of %s/%s has been due for %v, with %d waiting and %d running", t.kind, t.key, age, q.Waiting, q.Running)
 	t.condition = problem.JobsWait
 	if q.Paused {
 		t.what += "; the queue is paused"
@@ -159,7 +159,8 @@ func (c *Census) countDead(ctx context.Context, t *tally) {
 	var q struct{ Dead int64 }
 	in := &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_queue", From: "-1", To: "-1"}
 	t.metric, t.value = "quern_queue_with_dead_jobs", c.scan(ctx, t, in, maxBlocked, &q)
-	t.what = fmt.Sprintf("%s/%s has dead jobs: %d; such queues of this kind: at least %d", t.kind, t.key, q.Dead, t.value)
+	t.what = fmt.Sprintf("the queue %s/%s has %s", t.kind, t.key, counted(q.Dead, "a dead job", "%d dead jobs"))
+	t.what += counted(t.value, "", "; at least %d queues of this kind have dead jobs")
 	t.condition = problem.JobsDead
 }
 
@@ -167,7 +168,8 @@ func (c *Census) countFailing(ctx context.Context, t *tally) {
 	var q struct{ Failing string }
 	in := &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_queue", From: "-2", To: "-2"}
 	t.metric, t.value = "quern_queue_with_failing_jobs", c.scan(ctx, t, in, maxBlocked, &q)
-	t.what = fmt.Sprintf("the job %q of %s/%s keeps failing; such queues of this kind: at least %d", q.Failing, t.kind, t.key, t.value)
+	t.what = fmt.Sprintf("the job %q of %s/%s keeps failing", q.Failing, t.kind, t.key)
+	t.what += counted(t.value, "", "; at least %d queues of this kind have such jobs")
 	t.condition = problem.JobsFail
 }
 

@@ -27,6 +27,14 @@ func NewFinding(c *problem.Condition, what string) *quernv1.Finding {
 	return &quernv1.Finding{Urgent: c.Urgent, Alert: c.Alert.Name, What: what, Remedy: c.Remedy}
 }
 
+// counted returns one if n is 1, and otherwise formats n with many.
+func counted[N int | int64 | uint64](n N, one, many string) string {
+	if n == 1 {
+		return one
+	}
+	return fmt.Sprintf(many, n)
+}
+
 // add appends a finding and returns it. what is a format for fmt.Sprintf.
 func (f *findings) add(c *problem.Condition, what string, about ...any) *quernv1.Finding {
 	one := NewFinding(c, fmt.Sprintf(what, about...))

@@ -34,7 +34,7 @@ func (f *findings) findReplicas(nodes []*quernv1.ClusterNode) {
 		}
 	}
 	if away > 0 {
-		f.add(problem.ReplicaAway, "replicas that are down: %d", away)
+		f.add(problem.ReplicaAway, "%s", counted(away, "a replica is down", "%d replicas are down"))
 	}
 	if len(inZone) > 0 && len(zoneless) > 0 {
 		f.add(problem.ZoneMissing, "the voters may share a zone, because these nodes lack --zone: %s", strings.Join(zoneless, ", "))

@@ -2,7 +2,6 @@ package health
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -14,7 +13,7 @@ import (
 // troubleFindings checks the given nodes for grains with refused or repeatedly failing messages,
 // and returns the findings.
 func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) {
-	add := func(count func(*quernv1.NodeActivity) uint64, what string, c *problem.Condition) {
+	add := func(count func(*quernv1.NodeActivity) uint64, one, many string, c *problem.Condition) {
 		f, sum := NewFinding(c, ""), uint64(0)
 		for _, node := range nodes {
 			if n := count(node); n > 0 {
@@ -23,15 +22,17 @@ func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) 
 			}
 		}
 		if sum > 0 {
-			f.What = fmt.Sprintf(what, sum)
+			f.What = counted(sum, one, many)
 			found = append(found, f)
 		}
 	}
-	add((*quernv1.NodeActivity).GetRefusedGrains, "grains with refused messages that need attention: %d", problem.MessagesKept)
-	add((*quernv1.NodeActivity).GetFailingGrains, "grains with messages or tasks that keep failing: %d", problem.MessagesFail)
+	add((*quernv1.NodeActivity).GetRefusedGrains,
+		"a grain has refused messages that need attention", "%d grains have refused messages that need attention", problem.MessagesKept)
+	add((*quernv1.NodeActivity).GetFailingGrains,
+		"a grain has messages or tasks that keep failing", "%d grains have messages or tasks that keep failing", problem.MessagesFail)
 	found = append(found, parkedFindings(nodes)...)
 	add(func(node *quernv1.NodeActivity) uint64 { return uint64(node.GetUncountedShards()) },
-		"shards whose messages have not been counted yet: %d", problem.MessagesUncounted)
+		"the messages of a shard have not been counted yet", "the messages of %d shards have not been counted yet", problem.MessagesUncounted)
 	return found
 }
 

@@ -23,7 +23,7 @@ func TestTroublesAreSummed(t *testing.T) {
 	}
 	sumTroubles(out)
 	f := out.GetFindings()
-	if len(f) != 1 || f[0].GetWhat() != "grains with refused messages that need attention: 301" ||
+	if len(f) != 1 || f[0].GetWhat() != "301 grains have refused messages that need attention" ||
 		!slices.Equal(f[0].GetNodes(), []string{"n1", "n2", "n3"}) || out.GetTroubledGrains() != 302 {
 		t.Errorf("%d grains are in trouble, and the findings are %v", out.GetTroubledGrains(), f)
 	}
