@@ -143,7 +143,7 @@ func (c *core) listIndexes(ctx context.Context, api kind.API) (all []*quernv1.Li
 func listKinds(ctx context.Context, c *core, _ *quernv1.KindServiceListRequest) (*quernv1.KindServiceListResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, progressTimeout)
 	defer cancel()
-	out := new(quernv1.KindServiceListResponse)
+	out := &quernv1.KindServiceListResponse{Caller: c.control.DescribeCaller(ctx), History: c.cfg.History}
 	for _, api := range c.control.VisibleAPIs(ctx, c.cfg.APIs) {
 		listed := &quernv1.ListedKind{Name: api.Name, Indexes: c.listIndexes(ctx, api)}
 		for _, m := range api.Methods {

@@ -239,6 +239,9 @@ func (c Config) backupPolicy() backups.Policy {
 	return backups.Policy{Every: max(c.BackupEvery, 0), Keep: c.BackupKeep, Continuous: c.BackupContinuous}
 }
 
+// keepsHistory reports whether the node has a continuous backup, from which it can read past states.
+func (c Config) keepsHistory() bool { return c.backupPolicy().Continuous && !c.postgres() }
+
 // validateBackups checks the settings that concern backups.
 func (c Config) validateBackups() error {
 	used := c.BackupDir != "" || c.BackupEvery > 0 || c.BackupKeep != 0 || c.BackupContinuous

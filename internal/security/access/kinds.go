@@ -4,7 +4,22 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
+
+// Describe returns what a caller may know about itself.
+func (c *Control) Describe(who *Caller) *quernv1.ListedCaller {
+	id := c.identify(who)
+	out := &quernv1.ListedCaller{Enforced: id.enforce}
+	if id.refusal != nil {
+		return out
+	}
+	out.Rights = slices.Clone(id.user.lines)
+	if id.user.name != anonymous {
+		out.User = id.user.name
+	}
+	return out
+}
 
 // Visible returns the parts of the given kinds that may be described to a caller, in a new slice. A
 // caller sees the methods and feeds that it may use on at least one key. A caller with the right

@@ -60,7 +60,11 @@ func (*KindServiceListRequest) Descriptor() ([]byte, []int) {
 type KindServiceListResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The kinds, sorted by name.
-	Kinds         []*ListedKind `protobuf:"bytes,1,rep,name=kinds,proto3" json:"kinds,omitempty"`
+	Kinds []*ListedKind `protobuf:"bytes,1,rep,name=kinds,proto3" json:"kinds,omitempty"`
+	// Who has made this call. Unset if the node has no access file.
+	Caller *ListedCaller `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
+	// Whether the node keeps the past states that HistoryService lists.
+	History       bool `protobuf:"varint,3,opt,name=history,proto3" json:"history,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -102,6 +106,83 @@ func (x *KindServiceListResponse) GetKinds() []*ListedKind {
 	return nil
 }
 
+func (x *KindServiceListResponse) GetCaller() *ListedCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
+func (x *KindServiceListResponse) GetHistory() bool {
+	if x != nil {
+		return x.History
+	}
+	return false
+}
+
+type ListedCaller struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The user's name, or empty if the caller has presented no valid credential.
+	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// Whether the node rejects the calls that the rights do not allow.
+	Enforced bool `protobuf:"varint,2,opt,name=enforced,proto3" json:"enforced,omitempty"`
+	// The caller's rights, as the access file has them.
+	Rights        []string `protobuf:"bytes,3,rep,name=rights,proto3" json:"rights,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListedCaller) Reset() {
+	*x = ListedCaller{}
+	mi := &file_quern_v1_kind_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListedCaller) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListedCaller) ProtoMessage() {}
+
+func (x *ListedCaller) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_kind_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListedCaller.ProtoReflect.Descriptor instead.
+func (*ListedCaller) Descriptor() ([]byte, []int) {
+	return file_quern_v1_kind_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ListedCaller) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ListedCaller) GetEnforced() bool {
+	if x != nil {
+		return x.Enforced
+	}
+	return false
+}
+
+func (x *ListedCaller) GetRights() []string {
+	if x != nil {
+		return x.Rights
+	}
+	return nil
+}
+
 type ListedKind struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -116,7 +197,7 @@ type ListedKind struct {
 
 func (x *ListedKind) Reset() {
 	*x = ListedKind{}
-	mi := &file_quern_v1_kind_proto_msgTypes[2]
+	mi := &file_quern_v1_kind_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -128,7 +209,7 @@ func (x *ListedKind) String() string {
 func (*ListedKind) ProtoMessage() {}
 
 func (x *ListedKind) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_kind_proto_msgTypes[2]
+	mi := &file_quern_v1_kind_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -141,7 +222,7 @@ func (x *ListedKind) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedKind.ProtoReflect.Descriptor instead.
 func (*ListedKind) Descriptor() ([]byte, []int) {
-	return file_quern_v1_kind_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_kind_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ListedKind) GetName() string {
@@ -180,7 +261,7 @@ type ListedIndex struct {
 
 func (x *ListedIndex) Reset() {
 	*x = ListedIndex{}
-	mi := &file_quern_v1_kind_proto_msgTypes[3]
+	mi := &file_quern_v1_kind_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -192,7 +273,7 @@ func (x *ListedIndex) String() string {
 func (*ListedIndex) ProtoMessage() {}
 
 func (x *ListedIndex) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_kind_proto_msgTypes[3]
+	mi := &file_quern_v1_kind_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -205,7 +286,7 @@ func (x *ListedIndex) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedIndex.ProtoReflect.Descriptor instead.
 func (*ListedIndex) Descriptor() ([]byte, []int) {
-	return file_quern_v1_kind_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_kind_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ListedIndex) GetName() string {
@@ -256,7 +337,7 @@ type ListedMethod struct {
 
 func (x *ListedMethod) Reset() {
 	*x = ListedMethod{}
-	mi := &file_quern_v1_kind_proto_msgTypes[4]
+	mi := &file_quern_v1_kind_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -268,7 +349,7 @@ func (x *ListedMethod) String() string {
 func (*ListedMethod) ProtoMessage() {}
 
 func (x *ListedMethod) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_kind_proto_msgTypes[4]
+	mi := &file_quern_v1_kind_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -281,7 +362,7 @@ func (x *ListedMethod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedMethod.ProtoReflect.Descriptor instead.
 func (*ListedMethod) Descriptor() ([]byte, []int) {
-	return file_quern_v1_kind_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_kind_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListedMethod) GetName() string {
@@ -338,9 +419,15 @@ var File_quern_v1_kind_proto protoreflect.FileDescriptor
 const file_quern_v1_kind_proto_rawDesc = "" +
 	"\n" +
 	"\x13quern/v1/kind.proto\x12\bquern.v1\"\x18\n" +
-	"\x16KindServiceListRequest\"E\n" +
+	"\x16KindServiceListRequest\"\x8f\x01\n" +
 	"\x17KindServiceListResponse\x12*\n" +
-	"\x05kinds\x18\x01 \x03(\v2\x14.quern.v1.ListedKindR\x05kinds\"\x83\x01\n" +
+	"\x05kinds\x18\x01 \x03(\v2\x14.quern.v1.ListedKindR\x05kinds\x12.\n" +
+	"\x06caller\x18\x02 \x01(\v2\x16.quern.v1.ListedCallerR\x06caller\x12\x18\n" +
+	"\ahistory\x18\x03 \x01(\bR\ahistory\"V\n" +
+	"\fListedCaller\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1a\n" +
+	"\benforced\x18\x02 \x01(\bR\benforced\x12\x16\n" +
+	"\x06rights\x18\x03 \x03(\tR\x06rights\"\x83\x01\n" +
 	"\n" +
 	"ListedKind\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
@@ -378,25 +465,27 @@ func file_quern_v1_kind_proto_rawDescGZIP() []byte {
 	return file_quern_v1_kind_proto_rawDescData
 }
 
-var file_quern_v1_kind_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_quern_v1_kind_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_quern_v1_kind_proto_goTypes = []any{
 	(*KindServiceListRequest)(nil),  // 0: quern.v1.KindServiceListRequest
 	(*KindServiceListResponse)(nil), // 1: quern.v1.KindServiceListResponse
-	(*ListedKind)(nil),              // 2: quern.v1.ListedKind
-	(*ListedIndex)(nil),             // 3: quern.v1.ListedIndex
-	(*ListedMethod)(nil),            // 4: quern.v1.ListedMethod
+	(*ListedCaller)(nil),            // 2: quern.v1.ListedCaller
+	(*ListedKind)(nil),              // 3: quern.v1.ListedKind
+	(*ListedIndex)(nil),             // 4: quern.v1.ListedIndex
+	(*ListedMethod)(nil),            // 5: quern.v1.ListedMethod
 }
 var file_quern_v1_kind_proto_depIdxs = []int32{
-	2, // 0: quern.v1.KindServiceListResponse.kinds:type_name -> quern.v1.ListedKind
-	4, // 1: quern.v1.ListedKind.methods:type_name -> quern.v1.ListedMethod
-	3, // 2: quern.v1.ListedKind.indexes:type_name -> quern.v1.ListedIndex
-	0, // 3: quern.v1.KindService.List:input_type -> quern.v1.KindServiceListRequest
-	1, // 4: quern.v1.KindService.List:output_type -> quern.v1.KindServiceListResponse
-	4, // [4:5] is the sub-list for method output_type
-	3, // [3:4] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	3, // 0: quern.v1.KindServiceListResponse.kinds:type_name -> quern.v1.ListedKind
+	2, // 1: quern.v1.KindServiceListResponse.caller:type_name -> quern.v1.ListedCaller
+	5, // 2: quern.v1.ListedKind.methods:type_name -> quern.v1.ListedMethod
+	4, // 3: quern.v1.ListedKind.indexes:type_name -> quern.v1.ListedIndex
+	0, // 4: quern.v1.KindService.List:input_type -> quern.v1.KindServiceListRequest
+	1, // 5: quern.v1.KindService.List:output_type -> quern.v1.KindServiceListResponse
+	5, // [5:6] is the sub-list for method output_type
+	4, // [4:5] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_kind_proto_init() }
@@ -410,7 +499,7 @@ func file_quern_v1_kind_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_kind_proto_rawDesc), len(file_quern_v1_kind_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

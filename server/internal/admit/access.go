@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/server/internal/listen"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // Every entry point consults package access before doing any work. The entry point passes the
@@ -150,6 +151,16 @@ func (c *Control) FromNode(ctx context.Context) bool {
 		return true
 	}
 	return !c.Access.Enforced() && (c.NodeName == "" || (!i.TLS && c.Plaintext))
+}
+
+// DescribeCaller returns the caller's name and rights, or nil if the node has no access file.
+func (c *Control) DescribeCaller(ctx context.Context) *quernv1.ListedCaller {
+	if c.Access == nil {
+		return nil
+	}
+	var who access.Caller
+	who.Show(CredentialOf(ctx))
+	return c.Access.Describe(&who)
 }
 
 // VisibleAPIs returns the methods and feeds that the caller may see, sorted by the kinds' names.
