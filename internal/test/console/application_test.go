@@ -46,7 +46,7 @@ func TestApplication(t *testing.T) {
 	b.Open(console)
 	b.Shows("#workflows", `Delivery\s+30 runs\s+4 running\s+23 succeeded\s+3 failed\s+Refund\s+4 runs\s+4 succeeded`)
 	b.Shows("#queues tbody", `^Payouts\s[\d\smins]+\s12\s+2\s+0\s`)
-	b.Shows("#kinds tbody", `^Courier\s[^\n]*\d.*\s1\s+Customer.*Delivery workflow.*Payouts queue`)
+	b.Shows("#kinds tbody", `^Courier\s[^\n]*\d.*\s1\s[^A-Z]*Customer.*Delivery workflow.*Payouts queue`)
 	b.lacks(internals)
 	b.picture("console", browser.Screen{Width: laptop.Width, Height: 694, Scheme: "light"})
 	b.picture("console-phone", browser.Phone)
@@ -170,6 +170,6 @@ users:
 	b.Run(`() => history.back()`)
 	b.Shows("#runs", "order-1013")
 	b.Use("Sign out")
-	b.Shows("main", "You need the right")
+	b.Shows("h1", "Sign in to see this page")
 	b.lacks("order-1013")
 }

@@ -34,16 +34,17 @@ func (b *page) audit(view string) {
 	if n := b.Run(`() => document.querySelectorAll("main img, main script, main b").length`); n != "0" {
 		b.Errorf("%s: text has become %s elements", view, n)
 	}
-	b.auditWords(view)
+	b.auditWords(view, laptop)
+	b.auditWords(view, tablet)
 	b.auditWork(view)
 	b.auditTabs(view)
 	b.auditAccessibility(view)
 }
 
-// auditWords checks that the tables fit on a laptop's screen without breaking a word or a date across lines.
-func (b *page) auditWords(view string) {
+// auditWords checks that the tables fit on a screen without breaking a word or a date across lines.
+func (b *page) auditWords(view string, s browser.Screen) {
 	b.Helper()
-	b.SetScreen(laptop)
+	b.SetScreen(s)
 	defer b.SetScreen(browser.Desktop)
 	if broken := b.Run(`() => [...document.querySelectorAll("section > table")].flatMap((table) => {
 		const broken = table.parentNode.scrollWidth > table.parentNode.clientWidth ? ["(the table is too wide)"] : [];
@@ -60,7 +61,7 @@ func (b *page) auditWords(view string) {
 		}
 		return broken;
 	}).join(" ")`); broken != "" {
-		b.Errorf("%s: these words are broken across lines: %s", view, broken)
+		b.Errorf("%s, %v: these words are broken across lines: %s", view, s, broken)
 	}
 }
 
@@ -158,5 +159,6 @@ func (b *page) survey(view string) {
 func BenchmarkLimits(b *testing.B) {
 	figure.Measure(b, "TestOverview", "TestBackupLine", "TestThousandNodes", "TestSupportQuestion", "TestConditions",
 		"TestIndexNotReady", "TestListRights", "TestHistoryPage", "TestKeyPages", "TestCollectionPages", "TestRights",
-		"TestKeyLists", "TestKindsPage", "TestStuckMessagesPage", "TestBackgroundPages", "TestTimeline", "TestApplication", "TestQueuePages")
+		"TestKeyLists", "TestKindsPage", "TestStuckMessagesPage", "TestBackgroundPages", "TestTimeline", "TestApplication", "TestQueuePages",
+		"TestSigningIn", "TestStoppingNodes", "TestFindingEntries")
 }

@@ -107,7 +107,7 @@ func TestOverview(t *testing.T) {
 	b.Use("Drain n3")
 	b.auditAccessibility("question")
 	b.Use("Drain")
-	b.Shows("#nodes", `n3\s+draining\s+voter\s+\S+\s+0\s`)
+	b.Shows("#nodes", `n3\s+drained\s+voter\s+0\s`)
 	b.Shows("#arrivals", "n3 was drained or stopped")
 	b.audit("nodes")
 	b.Fill("[name=shard]", "17")
@@ -115,14 +115,14 @@ func TestOverview(t *testing.T) {
 
 	must(t, nodes[2].Close(t.Context()))
 	b.Use("Overview")
-	b.Shows("main", "urgent problem.*n3: the node is not responding.*restart it")
+	b.Shows("main", "urgent problem.*The node is not responding. Node n3.*restart it")
 	b.audit("overview with a finding")
 
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	b.Refusals = true
 	_ = nodes[0].Close(ended) // stop the node without draining it
-	b.Shows("#away", "The node has not responded")
+	b.Shows("#away", "This page is out of date")
 }
 
 func TestBackupLine(t *testing.T) {

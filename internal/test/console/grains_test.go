@@ -165,7 +165,7 @@ func TestSupportQuestion(t *testing.T) {
 	b.Shows("#outcome", `^12 matches.*12 grains`)
 
 	b.Use("acme/010")
-	b.Shows("main", `Disputed\s+yes\s+Payer › Name\s+Bob.*Lines › 2\s+product: teapot, quantity: 2.*events\s+feed\s+2`)
+	b.Shows("main", `Disputed\s+yes\s+Payer › Name\s+Bob.*Lines › 1\s+product: teapot, quantity: 2.*events\s+feed\s+2`)
 	b.Use("events")
 	b.Shows("#entries", `What\s+By\s+2\s.*unpaid\s+Bob\s+1\s.*unpaid\s+Ann`)
 	b.Shows("section:focus", "^Entries of events")
@@ -344,7 +344,7 @@ users:
 	b.search(`^121 matches\. 50 grains`)
 
 	b.Use("Sign out")
-	b.Shows("main", `Sign in to see this list: read Invoice \*\s*$`)
+	b.Shows("h1", "Sign in to see this page")
 	b.signIn("of-acme")
 	b.Shows("main", `You need the right “read Invoice \*”\. An index covers all keys[^\n]*\s*$`)
 	b.Use("Key")
@@ -366,8 +366,8 @@ func TestQuietCards(t *testing.T) {
 	b.audit("idle node")
 	b.Use("Nodes")
 	b.Shows("#nodes", "ready")
-	if cards := b.Run(`() => document.querySelectorAll("section:not([hidden])").length`); cards != "1" {
-		t.Errorf("the page Nodes has %s cards, want 1", cards)
+	if cards := b.Run(`() => document.querySelectorAll("section:not([hidden])").length`); cards != "2" {
+		t.Errorf("the page Nodes has %s cards, want 2", cards)
 	}
 	b.Use("Overview")
 	traffic(t, n)

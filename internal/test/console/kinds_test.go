@@ -5,7 +5,6 @@ package console
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -110,7 +109,7 @@ func TestKindsPage(t *testing.T) {
 		}
 	})
 	b.Open("http://" + n.HTTPAddr() + "/console/#/kinds")
-	b.Shows("#methods tbody", `^Cart\s+ApplyCoupon\s[^\n]*%[^\n]*\s+Cart\s+CheckOut\s[^\n]* ms\s`)
+	b.Shows("#methods tbody", `^Cart\s+ApplyCoupon\s[^A-Z]*% of recent calls[^A-Z]*Cart\s+CheckOut\s[^\n]* ms\s`)
 	b.Shows("#kinds tbody", `Stock\s.*Restock`)
 	b.audit("kinds")
 	b.picture("console-kinds", browser.Screen{Width: laptop.Width, Height: 508, Scheme: "light"})
@@ -148,19 +147,10 @@ func TestStuckMessagesPage(t *testing.T) {
 	for i := range 60 {
 		order(fmt.Sprint("customer-", 7*i), []string{"kettle", "teapot", "grinder"}[i%3])
 	}
-	search := func(text string) { // the page is not polled, so it must be read until all messages are stuck
+	search := func(text string) {
 		t.Helper()
-		for began := time.Now(); ; {
-			shown := b.Run(`() => location.hash + "\n" + document.body.innerText`)
-			if strings.Contains(shown, text) {
-				return
-			}
-			b.Use("Search")
-			if time.Since(began) > patience {
-				t.Fatalf("the page does not show %s; it shows:\n%s", text, shown)
-			}
-			<-time.After(time.Second)
-		}
+		b.Use("Search")
+		b.Shows("main", text)
 	}
 
 	b.Open("http://" + n.HTTPAddr())
@@ -172,7 +162,7 @@ func TestStuckMessagesPage(t *testing.T) {
 	}
 	b.choose("status", "failed")
 	search("2 messages on this page")
-	b.Shows("#stuck", oddText+`\s+Stock\s+failed \d+ times\s+Reserve\s+from Cart/`+oddText)
+	b.Shows("#stuck", oddText+`\s+Stock\s+failed \d+ times\s+sent [^\n]*\s+Reserve\s+from Cart/`+oddText)
 	b.audit("failed messages")
 	b.choose("status", "")
 	search("50 messages on this page")

@@ -40,6 +40,9 @@ func dun(w *workflow.Run, in invoice) (string, error) {
 		}
 		if try == "first" {
 			_, _ = remind.Do(w, in)
+			if in.Cents == 4 {
+				return "", failure.Refusal("WRITTEN_OFF")
+			}
 			_ = w.Sleep("grace", 1500*time.Millisecond)
 		}
 	}
@@ -73,7 +76,7 @@ func TestTimeline(t *testing.T) {
 	t.Parallel()
 	b := newPage(t)
 	n := openNodes(t, quern.Config{Shards: 8, Kinds: billing()})[0]
-	for key, cents := range map[string]int{"inv-1042": 4900, odd: 1, "failing": 2, "long": 3} {
+	for key, cents := range map[string]int{"inv-1042": 4900, odd: 1, "failing": 2, "long": 3, "dropped": 2, "small": 4} {
 		_, err := dunning.Start.Call(grains.WithUser(t.Context(), "billing"), n, key, invoice{"ann", cents})
 		must(t, err)
 	}
@@ -81,7 +84,7 @@ func TestTimeline(t *testing.T) {
 	b.Shows(".findings", `is blocked`)
 	b.Run(`() => document.querySelectorAll(".findings summary").forEach((warning) => warning.click())`)
 	b.Shows(".findings", `is blocked.*quern workflow abort Dunning`)
-	b.Use("Open " + odd)
+	b.Use("Open the run " + odd)
 	b.Shows("#run", `Blocked since\s.*Why it is blocked.*<img src=x>`)
 	b.audit("blocked run")
 	b.Use("Retry")
@@ -103,6 +106,10 @@ func TestTimeline(t *testing.T) {
 	b.openKey("Dunning", "failing")
 	b.Shows("#timeline tbody", `Retrying, \d+ attempts? so far.*<img src=x>`)
 	b.audit("failing step")
+	b.Use("Dunning")
+	b.Shows("#runs", `failing\s+Running[^\n]*\s+Retrying, \d+ attempts? so far: [^\n]*<img src=x>`)
+	b.lacks("not a refusal")
+	b.openKey("Dunning", "failing")
 	b.Use("Cancel")
 	b.Fill("dialog input", "gave up")
 	b.Use("Cancel the run")
@@ -117,6 +124,18 @@ func TestTimeline(t *testing.T) {
 	b.audit("long timeline")
 	b.Use("Earlier operations")
 	b.Shows("#timeline", `^100 of 256 operations.*#205\s[^#]*$`)
+
+	b.openKey("Dunning", "small") // it has acted on its failure, so a retry would be refused
+	b.Shows(".title", "Failed")
+	b.Shows(".heading .toggles", "^$")
+
+	b.Open("http://" + n.HTTPAddr() + "/console/#/key?kind=Dunning&key=dropped&stored=true")
+	b.Shows("#messages", "Drop")
+	b.Run(`() => [...document.querySelectorAll("#messages tr")].find((row) => row.innerText.includes("Charge")).querySelector("button:last-child").click()`)
+	b.Use("Drop")
+	b.Shows(".said", "The message was dropped")
+	b.openKey("Dunning", "dropped")
+	b.Shows("#timeline", "Pending, without a task or a timer")
 
 	b.openKey("Dunning", "nobody")
 	b.Shows("main", `This key has no run`)

@@ -7,13 +7,14 @@
 //   run      sends the change with the given idempotency key, and returns the text of the result
 //   confirm  optionally asks the user first; run also gets its result, and does not start without one
 //   repeats  is true if it makes sense to apply the change twice, so that its notice offers that
+//   starts   is true if the change only starts something that may still fail, so that its notice claims no success
 //   reads    is true for a call that changes nothing, and whose outcome is therefore never unknown
 //
 // An action is a change that has begun. Its phase is running, unknown, done or failed. It belongs to the address at which
 // it began, and is shown only there. The tab stores the keys of the first two phases, so they survive a reload.
 import { QuernError } from "../quern.js";
 import { h } from "./dom.js";
-import { name } from "./format.js";
+import { errorText, name } from "./format.js";
 
 const storageName = "quern-actions";
 
@@ -41,15 +42,19 @@ function forget(isObsolete) {
   changed();
 }
 
-// forgetEnded removes the actions whose outcome is known, and forgetAll also the others.
-export const forgetEnded = () => forget((action) => !isOpen(action));
+// forgetEnded removes the actions whose outcome the user has seen, and forgetAll also the others.
+export const forgetEnded = () => forget((action) => action.seen);
 export const forgetAll = () => forget(() => true);
 
 // act performs a change, and reports whether it has succeeded. If the outcome of an equal change is unknown, it retries that one.
 export async function act(change) {
   const id = idOf(change);
   const earlier = actions.get(id);
-  if (earlier?.phase === "running") return false;
+  if (earlier) earlier.address = location.hash; // a key has several addresses
+  if (earlier?.phase === "running") {
+    changed();
+    return false;
+  }
   if (earlier?.phase === "unknown" && earlier.send) return attempt(earlier);
   const answer = await (change.confirm?.() ?? true);
   if (!answer) return false;
@@ -64,7 +69,7 @@ export async function act(change) {
 export async function submit(change) {
   const earlier = actions.get(idOf(change));
   if (earlier?.phase !== "done" || earlier.edited) return act(change);
-  earlier.resubmitted = true;
+  Object.assign(earlier, { resubmitted: true, address: location.hash });
   changed();
   return false;
 }
@@ -88,7 +93,7 @@ async function attempt(action) {
   } catch (error) {
     // Only a refusal, which is stored under the key, also answers for the earlier attempts.
     const mayHaveRun = error.outcome === "unknown" || (wasUnknown && error instanceof QuernError && error.reason !== "REFUSED");
-    action.text = error.message;
+    action.text = errorText(error);
     action.phase = mayHaveRun && !action.change.reads ? "unknown" : "failed";
   }
   changed();
@@ -97,6 +102,8 @@ async function attempt(action) {
 }
 
 const tones = { running: "busy", unknown: "warn", done: "good", failed: "bad" };
+
+const toneOf = ({ phase, change }) => (phase === "done" && change.starts ? "dim" : tones[phase]);
 
 function content(action) {
   const { title, phase, text, send, change, resubmitted } = action;
@@ -117,6 +124,9 @@ function content(action) {
 }
 
 // notices returns the progress or the outcome of the actions that belong to the current address.
-export const notices = () => h("div", { role: "status", class: "said" },
-  [...actions.values()].filter(({ address }) => address === location.hash).map((action) =>
-    h("div", { class: `notice ${tones[action.phase]}`, "data-key": action.idempotencyKey + action.phase }, content(action))));
+export function notices() {
+  const own = [...actions.values()].filter(({ address }) => address === location.hash);
+  for (const action of own) action.seen = !isOpen(action);
+  return h("div", { role: "status", class: "said" }, own.map((action) =>
+    h("div", { class: `notice ${toneOf(action)}`, "data-key": action.idempotencyKey + action.phase }, content(action))));
+}

@@ -1,27 +1,35 @@
 // The requests that the console sends to its node. The token is kept in this tab and sent as a
-// header, so a request from another page cannot carry it.
+// header, so a request from another page cannot carry it. Every request fails with a QuernError.
 import { QuernError, connect } from "../quern.js";
 
 const tokenName = "quern-token";
+const timeout = 15000; // milliseconds
 
 export const signedIn = () => sessionStorage.getItem(tokenName) !== null;
 
-export function signIn(token) {
-  if (token) sessionStorage.setItem(tokenName, token.trim());
-  else sessionStorage.removeItem(tokenName);
+export const signOut = () => sessionStorage.removeItem(tokenName);
+
+// signIn keeps a token if it belongs to a user, and reports whether it does.
+export async function signIn(token) {
+  if (!/^[ -~]+$/.test(token)) return false; // a header cannot carry it
+  const isValid = await read("../quern.v1.KindService/List", {}, { token }).then(({ caller }) => Boolean(caller?.user), (error) => {
+    if (!isDenied(error)) throw error;
+    return error.status === 403; // the user has no rights
+  });
+  if (isValid) sessionStorage.setItem(tokenName, token);
+  return isValid;
 }
 
-// answered reports whether an error is the node's response, as opposed to a lost connection.
-export const answered = (error) => error instanceof QuernError && error.status !== 0;
+export const isDenied = (error) => error?.reason !== "REFUSED" && [401, 403].includes(error?.status);
 
-export const isDenied = (error) => answered(error) && error.reason !== "REFUSED" && [401, 403].includes(error.status);
+// isOutage reports whether an error says nothing about the data, because the node or its store is away or too busy.
+export const isOutage = ({ status, reason }) =>
+  status === 0 || (reason ? [429, 503, 504].includes(status) && !["REFUSED", "INDEX_NOT_READY"].includes(reason) : status >= 500);
 
-// wasDenied is true once the node has denied a request, which shows that it has a login.
-export let wasDenied = false;
-
-function fail(error) {
-  wasDenied ||= isDenied(error);
-  throw error;
+// failed turns the error of one of a view's requests into a value, so that the view can show the results of the others.
+export function failed(error) {
+  if (isOutage(error)) throw error;
+  return { error };
 }
 
 // exact parses a grain's JSON so that JSON.stringify preserves every digit of large numbers. It
@@ -32,35 +40,38 @@ export const exact = (text) => JSON.parse(text, (_, value, context) => {
   return JSON.rawJSON(context.source);
 });
 
-const headers = () => (signedIn() ? { Authorization: `Bearer ${sessionStorage.getItem(tokenName)}` } : {});
+const loginOf = (token = sessionStorage.getItem(tokenName)) => (token ? { Authorization: `Bearer ${token}` } : {});
 
-const timeout = 15000;
-
-const node = (patience = timeout) => connect(undefined, { headers: headers(), parse: exact, timeout: patience });
-
-export async function activity() {
-  const response = await fetch("activity", { headers: headers(), signal: AbortSignal.timeout(timeout) });
-  if (!response.ok) fail(new QuernError({ message: (await response.text()).trim() }, response.status));
-  return response.json();
+// read sends every read. It makes one attempt, so that a page learns of an outage at once. A signal replaces the timeout.
+async function read(path, request, { signal = AbortSignal.timeout(timeout), parse = JSON.parse, token } = {}) {
+  const headers = { ...loginOf(token), "Content-Type": "application/json" };
+  let response, text;
+  try {
+    response = await fetch(path, { method: request === undefined ? "GET" : "POST", headers, body: JSON.stringify(request), signal });
+    text = await response.text();
+    if (response.ok) return parse(text);
+  } catch (error) {
+    throw error instanceof QuernError ? error : new QuernError({ message: `no usable response: ${error.message}` });
+  }
+  const type = response.headers.get("Content-Type") ?? ""; // a proxy may have responded
+  const body = type.startsWith("application/json") ? JSON.parse(text) : type.startsWith("text/plain") && text && { message: text.trim() };
+  throw new QuernError({ message: `the response has the status ${response.status}`, ...body }, response.status);
 }
 
-// call calls an API method, such as KeyService/List, which must be safe to repeat. patience replaces the timeout.
-export const call = (method, request, patience) => node(patience).post(`./quern.v1.${method}`, request).catch(fail);
+export const activity = () => read("activity");
 
-// query is like call for a request that the user waits for and can cancel. It has no timeout and is not repeated, so
-// a long request can finish, and the user learns at once if an index is not ready.
-export async function query(method, request, signal) {
-  const response = await fetch(`../quern.v1.${method}`, {
-    method: "POST", headers: { ...headers(), "Content-Type": "application/json" }, body: JSON.stringify(request), signal,
-  });
-  const text = await response.text();
-  if (response.ok) return JSON.parse(text);
-  const isNode = response.headers.get("Content-Type")?.startsWith("application/json"); // a proxy may have responded
-  return fail(new QuernError({ message: `the response has the status ${response.status}`, ...(isNode && JSON.parse(text)) }, response.status));
-}
+// call calls an API method that reads, such as KeyService/List.
+export const call = (method, request, signal) => read(`../quern.v1.${method}`, request, { signal });
 
-// change calls a write method of a built-in kind, which takes its idempotency key in the request.
-export const change = (method, request, idempotencyKey) => node().post(`./quern.v1.${method}`, { ...request, idempotencyKey }).catch(fail);
+// grain calls a read method of a grain of a user-defined kind.
+export const grain = (kind, method, key, request = {}) =>
+  read(`../${encodeURIComponent(kind)}/${encodeURIComponent(method)}?${new URLSearchParams({ key })}`, request, { parse: exact });
 
-// grain calls a method of a grain of a user-defined kind.
-export const grain = (kind, method, key, request, idempotencyKey) => node().call(`/${kind}/${method}`, key, request, { idempotencyKey }).catch(fail);
+// Writes go through the client, which retries them, and says whether a failed one may have been applied.
+const client = () => connect(undefined, { headers: loginOf(), parse: exact, timeout });
+
+// change calls an API method that writes. It needs no idempotency key if the method is safe to repeat.
+export const change = (method, request, idempotencyKey) => client().post(`./quern.v1.${method}`, { ...request, idempotencyKey });
+
+// invoke calls any method of a grain of a user-defined kind.
+export const invoke = (kind, method, key, request, idempotencyKey) => client().call(`/${kind}/${method}`, key, request, { idempotencyKey });

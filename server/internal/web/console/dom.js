@@ -105,7 +105,7 @@ export const submitted = (action) => async (event) => {
   await action(new FormData(event.target), event.target);
 };
 
-// ask shows a confirmation dialog. It resolves to the values of the fields, or to null if canceled.
+// ask shows a confirmation dialog. It resolves to the values of the fields, or to null if the user cancels it or leaves the page.
 export function ask(question, explanation, action, fields = [], dismiss = "Cancel") {
   return new Promise((resolve) => {
     const inputs = fields.map(({ label, ...properties }) => ({ label, input: h("input", { required: true, ...properties }) }));
@@ -115,9 +115,12 @@ export function ask(question, explanation, action, fields = [], dismiss = "Cance
         h("p", {}, explanation),
         inputs.map(({ label, input }) => h("label", {}, label, input)),
         h("p", { class: "buttons" },
-          h("button", { type: "button", onclick: () => dialog.close("") }, dismiss),
+          h("button", { type: "button", onclick: () => leave() }, dismiss),
           h("button", { class: "strong" }, action))));
+    const leave = () => dialog.close("");
+    addEventListener("hashchange", leave);
     dialog.addEventListener("close", () => {
+      removeEventListener("hashchange", leave);
       dialog.remove();
       resolve(dialog.returnValue === "yes" ? inputs.map(({ input }) => input.value) : null);
     });

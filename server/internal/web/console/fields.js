@@ -25,6 +25,9 @@ export const isScalar = (value) => value === null || typeof value !== "object" |
 
 export const isRecord = (value) => !isScalar(value) && !Array.isArray(value);
 
+// isEmpty reports whether a value has nothing to show, as a list of empty records does.
+export const isEmpty = (value) => (isScalar(value) ? words(value) === "" : Object.values(value).every(isEmpty));
+
 // member returns the value at a path of names, or undefined.
 export const member = (value, path) =>
   path.reduce((outer, field) => (isRecord(outer) && Object.hasOwn(outer, field) ? outer[field] : undefined), value);
@@ -55,7 +58,7 @@ function words(value) {
   if (typeof value === "boolean") return value ? "yes" : "no";
   if (isNumber(value)) return JSON.stringify(value);
   if (typeof value === "string") return value.replace(time, (_, day, clock, zone) => `${day} ${clock} ${zone === "Z" ? "UTC" : zone}`);
-  const inner = (part) => (isScalar(part) ? words(part) || "–" : `(${words(part)})`);
+  const inner = (part) => (isEmpty(part) ? "–" : isScalar(part) ? words(part) : `(${words(part)})`);
   if (Array.isArray(value)) return value.map(inner).join(", ");
   return Object.entries(value).map(([field, part]) => `${field}: ${inner(part)}`).join(", ");
 }
@@ -91,12 +94,14 @@ export const wholeCell = (value) => [cell(value), words(value).length > longest 
 // shorten renders at most the given number of characters of a user's text.
 export const shorten = (text, most = longest) => name(text.length > most ? `${text.slice(0, most).toWellFormed()}…` : text);
 
-// leaves returns the pairs of a path and a value that make up a value. The items of a list of records are numbered.
+// leaves returns the pairs of a path and a value that make up a value. The items of a list of records have their
+// positions, from 0 as in the program. Its empty items are only counted.
 function leaves(value, path = []) {
   const parts = isRecord(value) ? Object.entries(value) : [];
   if (parts.length > 0) return parts.flatMap(([field, part]) => leaves(part, [...path, field]));
-  if (Array.isArray(value) && !value.every(isScalar)) return value.map((item, i) => [[...path, String(i + 1)], item]);
-  return [[path, value]];
+  if (!Array.isArray(value) || value.every(isScalar)) return [[path, value]];
+  const items = value.flatMap((item, i) => (isEmpty(item) ? [] : [[[...path, String(i)], item]]));
+  return items.length === value.length ? items : [[path, `${plural(value.length, "item")}, ${value.length - items.length} empty`], ...items];
 }
 
 export const titleOf = (path) => (path.length > 0 ? path.join(" › ") : "Value");

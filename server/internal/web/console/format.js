@@ -1,4 +1,5 @@
 // Formatting of numbers, times and names.
+import { isDenied, signedIn } from "./api.js";
 import { h } from "./dom.js";
 
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
@@ -74,12 +75,25 @@ export function name(text) {
   }));
 }
 
+// sentence turns a message of the node into a sentence. It leaves the case of a leading name alone.
+export const sentence = (text) => text.replace(/^[a-z](?=[a-z]*[ ,:])/, (first) => first.toUpperCase()) + (/[.?!]$/.test(text) ? "" : ".");
+
+// errorText explains why a request has failed. The node denies a request by naming the right that it needs.
+export function errorText(error) {
+  if (!isDenied(error)) return error.status === 0 ? `The node has not responded (${error.message}).` : error.message;
+  if (!/^['"]?(read |write |operate$|any right$)/.test(error.message)) return `Access denied: ${error.message}`;
+  return `You need the right “${error.message}”.${signedIn() ? "" : " Sign in first."}`;
+}
+
+// keyText is like name, but also shows the blanks at both ends of a key.
+export const keyText = (key) => name(key.replace(/^ +| +$/g, (blanks) => "␣".repeat(blanks.length)));
+
 // wordsOf splits a name such as PasswordHash or api_key into its words, in lower case.
 export const wordsOf = (text) => text.replace(/(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])|[^A-Za-z]+/g, " ").toLowerCase();
 
 // hashOf returns the address of a view, without the fields that are empty.
 export const hashOf = (path, fields) => `#${path}?${new URLSearchParams(Object.entries(fields).filter(([, value]) => value))}`;
 
-export const keyLink = (kind, key) => h("a", { href: `#/key?${new URLSearchParams({ kind, key })}` }, name(key));
+export const keyLink = (kind, key) => h("a", { href: `#/key?${new URLSearchParams({ kind, key })}` }, keyText(key));
 
 export const listHash = (query) => `#/grains?${new URLSearchParams(query)}`;

@@ -4,12 +4,12 @@
 //   index, where, backward  or the grains that an index finds; where occurs once for each condition
 //   count, sum, by          whether to count the matches, the field to add up, and the field to group by
 //   columns, after          the columns, and the cursor of the page
-import { answered, isDenied, signedIn } from "./api.js";
+import { isDenied, signedIn } from "./api.js";
 import { columnsOf, picker } from "./columns.js";
 import { choice, conditionOf, controls, entered, fieldOf, fieldsOf, textBox } from "./conditions.js";
 import { h, noCard, submitted, table } from "./dom.js";
 import { cell, isNumber, lineCell, oneLine, parse } from "./fields.js";
-import { keyLink, listHash, name, plural } from "./format.js";
+import { errorText, keyLink, listHash, name, plural } from "./format.js";
 import { historyLink } from "./history.js";
 import { kindLink } from "./library.js";
 import { heading, pager } from "./parts.js";
@@ -87,7 +87,7 @@ function form(of, fields, show) {
   const submit = (data) => {
     const filled = (parameter) => data.get(parameter) || [];
     const hash = changed(of, {
-      prefix: filled("prefix"), where: entered(data, fields), backward: filled("backward"),
+      prefix: data.get("prefix")?.trim() || [], where: entered(data, fields), backward: filled("backward"),
       count: indexed ? "true" : [], sum: filled("sum"), by: filled("by"), after: [],
     });
     if (hash !== location.hash) history.pushState(null, "", hash);
@@ -109,14 +109,11 @@ function form(of, fields, show) {
 const focusOutcome = () => document.getElementById("outcome").focus();
 
 function explain(error, of) {
-  if (!answered(error)) return `The node has not responded (${error.message}). Search again.`;
   if (error.reason === "INDEX_NOT_READY") return `The index is not ready: ${error.message}. Search again later.`;
   if (!isDenied(error)) return `The search has failed: ${error.message}`;
-  if (error.reason !== "DENIED") return `Sign in to see this list: ${error.message}`;
-  if (!error.message.startsWith("read ")) return `Access denied: ${error.message}`; // by an interceptor
-  const remedy = !signedIn() ? "Sign in." : of.get("index") ? "An index covers all keys, so search by key if you may read only some." :
-    "If you may read only some keys, enter their beginning.";
-  return `You need the right “${error.message}”. ${remedy}`;
+  if (!signedIn() || !error.message.startsWith("read ")) return errorText(error);
+  return `${errorText(error)} ${of.get("index") ? "An index covers all keys, so search by key if you may read only some." :
+    "If you may read only some keys, enter their beginning."}`;
 }
 
 function countSentence({ running, canceled, result }, of, fields) {
@@ -134,7 +131,9 @@ function pageSentence({ running, canceled, result }, of) {
   if (canceled) return "The search was canceled, so the list may be incomplete.";
   if (!result) return "";
   if (result.rows.length > 0) return `${plural(result.rows.length, "grain")} on this page.`;
-  return of.has("after") ? "There are no more grains." : "No grains found.";
+  if (of.has("after")) return "There are no more grains.";
+  const hasBlank = of.getAll("where").some((text) => /^\s|\s$/.test(conditionOf(text).value));
+  return `No grains found.${hasBlank ? " A value that you have entered begins or ends with a blank, which counts." : ""}`;
 }
 
 // outcome returns the lines below the form, which say what the requests are doing or why they have failed.

@@ -1,9 +1,10 @@
 // The view of a key's past states.
-import { answered, call } from "./api.js";
+import { call } from "./api.js";
 import { h, table } from "./dom.js";
 import { changeList, fieldList, parse, source } from "./fields.js";
 import { keyLink, moment, name, plural } from "./format.js";
-import { heading } from "./parts.js";
+import { heading, unavailable } from "./parts.js";
+import { expire, polled } from "./polled.js";
 
 const hour = 3600000; // milliseconds
 const periods = [["Last hour", 1], ["Last day", 24], ["Last week", 168], ["Last 30 days", 720]];
@@ -13,37 +14,17 @@ const timeout = 600000;
 
 export const historyLink = (fields, ...text) => h("a", { href: `#/history?${new URLSearchParams(fields)}` }, text);
 
-let reading;
-
-// forget keeps the next user from joining a request of the previous one.
-export const forget = () => (reading = undefined);
-
-// read returns the states that the query selects. A second call for the same query joins the first.
-export function read(of) {
-  const query = String(of);
-  if (reading?.query !== query) {
-    const page = fetchStates(of).finally(() => reading?.page === page && (reading = undefined));
-    reading = { query, page };
-  }
-  return reading.page;
-}
-
-async function fetchStates(of) {
+function read(of, signal) {
   const sinceMs = Math.max(1, Math.round(Date.now() - (Number(of.get("hours")) || 1) * hour));
-  const request = { kind: of.get("kind") ?? "", key: of.get("key") ?? "", sinceMs: String(sinceMs), untilMs: of.get("until") ?? "0" };
-  try {
-    return { query: String(of), ...(await call("HistoryService/List", request, timeout)) };
-  } catch (error) {
-    if (!answered(error)) throw error;
-    return { query: String(of), error: error.message };
-  }
+  return call("HistoryService/List", { kind: of.get("kind") ?? "", key: of.get("key") ?? "", sinceMs: String(sinceMs), untilMs: of.get("until") ?? "0" }, signal);
 }
 
 // putBack renders the exact time of a state, in the form that the command line accepts.
 const putBack = (ms) => h("details", {}, h("summary", {}, "Put back"),
   h("small", {}, "Run ", h("code", {}, "quern grain put-back"), " with"), h("code", {}, `--to ${new Date(Number(ms)).toISOString()}`));
 
-export function history(of, page, reload) {
+export function history(of, show) {
+  const { value: page, error } = polled(["history", String(of)], (signal) => read(of, signal), show, { every: Infinity, timeout });
   const [kind, key, hours] = [of.get("kind") ?? "", of.get("key") ?? "", of.get("hours") ?? "1"];
   const toggle = ([title, length]) => h("button", { type: "button", "aria-pressed": String(Number(hours) === length), onclick: () => {
     location.hash = `#/history?${new URLSearchParams({ kind, key, hours: length })}`;
@@ -51,10 +32,9 @@ export function history(of, page, reload) {
   return [
     heading("History", {
       trail: [h("a", { href: "#/keys" }, "Keys"), keyLink(kind, key)],
-      actions: [periods.map(toggle), h("button", { type: "button", onclick: reload }, "Refresh")],
+      actions: [periods.map(toggle), h("button", { type: "button", onclick: expire }, "Refresh")],
     }),
-    h("section", {}, !page ? h("p", { role: "status" }, "Reading the backups …") :
-      page.error ? h("p", { role: "status", class: "bad" }, name(page.error)) : states({ kind, key, hours }, page)),
+    h("section", {}, page ? states({ kind, key, hours }, page) : error ? unavailable(error) : h("p", { role: "status" }, "Reading the backups …")),
   ];
 }
 
@@ -67,9 +47,10 @@ function change(previous, state) {
 
 function states(of, { states, omitted, sinceMs, gap, purgedAtMs }) {
   const sizes = (collections) => collections.map((one) => `${one.name}: ${one.len}`).join(", ");
+  const hasVersions = new Set(states.map(({ version }) => version).filter(Boolean)).size > 1;
   const rows = states.map(({ atMs, initial, state, version, collections }, i) => [
     [moment(atMs), initial && h("small", {}, "at the start"), putBack(atMs)],
-    change(states[i - 1]?.state, state), version || "–", collections.length > 0 && name(sizes(collections)),
+    change(states[i - 1]?.state, state), (hasVersions && version) || "–", collections.length > 0 && name(sizes(collections)),
   ]).reverse();
   return [
     h("p", { role: "status" }, `${plural(states.length, "state")} on this page.`),

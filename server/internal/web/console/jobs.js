@@ -1,6 +1,6 @@
 // The view of one queue and its jobs. In the address, dead and pending are the IDs after which the two lists begin.
 import { act } from "./actions.js";
-import { call, exact, grain } from "./api.js";
+import { call, exact, failed, grain, invoke } from "./api.js";
 import { ask, h, noCard, numeric, table } from "./dom.js";
 import { foldedCell, oneLine, parse, shorten } from "./fields.js";
 import { count, hashOf, name, took } from "./format.js";
@@ -31,8 +31,8 @@ async function pendingJobs(kind, key, after) {
   for (const [i, job] of [...jobs.slice(0, shown).entries()].reverse()) {
     if (!bodies.has(job.ID)) {
       const upToJob = { collection: "bodies", after: JSON.stringify(`${job.ID}\0`), backward: true, limit: i + 1 };
-      const page = await call("KeyService/Get", { kind, keys: [key], entries: upToJob }).catch(() => undefined);
-      if (!page) break;
+      const page = await call("KeyService/Get", { kind, keys: [key], entries: upToJob }).catch(failed);
+      if (page.error) break;
       for (const entry of page.entries.entries) bodies.set(parse(entry.key), parse(entry.value));
     }
     job.Request = bodies.get(job.ID)?.Request;
@@ -58,7 +58,7 @@ export function actions({ kind, key, Paused }) {
   return h("button", { type: "button", onclick: () => act({
     title, of: [kind, key],
     confirm: () => ask([`${title} the queue `, name(key), "?"], explanation, title),
-    run: (once) => grain(kind, "Pause", key, !Paused, once).then(() => done),
+    run: (once) => invoke(kind, "Pause", key, !Paused, once).then(() => done),
   }) }, title);
 }
 
@@ -92,9 +92,9 @@ const repairs = {
 export function cards(queue, { of, mayWrite }) {
   const { kind, key } = queue;
   const button = (method, id) => mayWrite && h("button", { type: "button", "aria-label": `${method} ${id}`, onclick: () => act({
-    title: `${method} of ${id}`, of: [kind, key],
+    title: `${method} of ${id}`, of: [kind, key], starts: method === "Retry",
     confirm: () => ask([`${method} the job `, name(id), "?"], repairs[method][0], method),
-    run: (once) => grain(kind, method, key, id, once).then(() => repairs[method][1]),
+    run: (once) => invoke(kind, method, key, id, once).then(() => repairs[method][1]),
   }) }, method);
   const list = (id, title, columns, cells) => {
     const jobs = queue[id];

@@ -1,63 +1,67 @@
 // The views for finding a key, showing its state and owner, and changing it.
+import { covers, may, mayOperate, scopes } from "./access.js";
 import { act, submit } from "./actions.js";
-import { answered, call, change, exact, grain } from "./api.js";
+import { call, change, exact, failed, grain, invoke, signedIn } from "./api.js";
+import { collections, entryPage, pageLink, readEntries } from "./collections.js";
 import { ask, h, noCard, numeric, submitted, table } from "./dom.js";
-import { cell, fieldList, foldedCell, isRecord, member, namesOf, parse, pretty, source } from "./fields.js";
-import { hashOf, keyLink, lasted, listHash, moment, name, plural, seconds, wordsOf } from "./format.js";
+import { cell, fieldList, parse, pretty, source } from "./fields.js";
+import { hashOf, keyLink, keyText, lasted, listHash, moment, name, plural, seconds, wordsOf } from "./format.js";
 import { historyLink } from "./history.js";
 import * as jobs from "./jobs.js";
-import { isInternal, kindLink, kindNamed, methodTitle, typeOf } from "./library.js";
-import { cardTitle, empty, heading, pager, unavailable } from "./parts.js";
+import { causeOf, isInternal, kindLink, kindNamed, methodTitle, typeOf } from "./library.js";
+import { cardTitle, empty, heading, pager, signInButton, unavailable } from "./parts.js";
+import { polled, shortestPause } from "./polled.js";
 import * as run from "./run.js";
 
 export const builtIn = ["counter", "map", "lock"];
 const shown = 50;
 const shownOfEach = 10;
-const mostColumns = 8; // of the values of a collection
 
 export const kindsOf = (activity, declared) =>
   [...new Set([...builtIn, ...declared.map(({ name }) => name), ...(activity?.status.nodes.flatMap((node) => node.kinds) ?? [])])];
 
-// find lists the keys that have the prefix in the query's text: a page of one kind, or the first keys of
-// each kind. It reads no values. If the user may not list a kind, find tries to read the exact key instead.
-export async function find(of, kinds) {
-  const [text, only, after] = ["text", "kind", "after"].map((field) => of.get(field) ?? "");
-  const results = await Promise.all((only ? [only] : kinds).map(async (kind) => {
-    try {
-      const { keys, next } = await call("KeyService/List", { kind, prefix: text, after, limit: only ? shown : shownOfEach });
-      return { kind, keys, next };
-    } catch (error) {
-      if (!answered(error)) throw error;
-      try {
-        return { kind, keys: text ? (await call("KeyService/Get", { kind, keys: [text] })).keys.filter(exists) : [], refused: error.message };
-      } catch {
-        return { kind, keys: [], refused: error.message };
-      }
-    }
-  }));
-  return { query: String(of), results };
+// within returns the scopes of a kind that have the keys with a prefix that the user may read. No scope covers another.
+function within(kind, text) {
+  const all = scopes("read", kind).flatMap((scope) => (scope.key.startsWith(text) ? scope : scope.all && covers(scope, text) ? { key: text, all: true } : []));
+  all.sort((a, b) => a.key.length - b.key.length || b.all - a.all);
+  return all.filter((scope, i) => !all.slice(0, i).some((wider) => covers(wider, scope.key)));
 }
 
 const exists = ({ counter, map, lock, grain }) => (counter ? counter.value !== "0" : map ? map.found : lock ? lock.held : grain !== undefined);
 
+// find returns the first keys of a scope.
+async function find({ kind, key, all }, after, limit, signal) {
+  if (all) return call("KeyService/List", { kind, prefix: key, after, limit }, signal);
+  return { keys: (await call("KeyService/Get", { kind, keys: [key] }, signal)).keys.filter(exists) };
+}
+
 const keysHash = (fields) => hashOf("/keys", fields);
 
-export function search(of, results, declared) {
-  const [text, only] = [of.get("text") ?? "", of.get("kind") ?? ""];
-  const found = results?.filter(({ keys, next }) => keys.length > 0 || next) ?? [];
+// search returns the view of the keys that have the prefix in the address: a page of one kind, or the first keys of each kind.
+export function search(of, kinds, declared, show) {
+  const [text, only, after] = ["text", "kind", "after"].map((field) => of.get(field) ?? "");
+  const searched = only ? [only] : kinds;
+  const sources = searched.flatMap((kind) => within(kind, text).map((scope) => ({ kind, ...scope })));
+  const isPartial = searched.some((kind) => !sources.some((scope) => scope.kind === kind && scope.all && scope.key === text));
+  const { value: results, error } = polled(["keys", sources, after, only], (signal) => Promise.all(sources.map(async (scope) =>
+    ({ ...scope, ...(await find(scope, after, only ? shown : shownOfEach, signal).catch(failed)) }))), show);
+  const found = results?.filter(({ keys, next }) => keys?.length > 0 || next) ?? [];
+  const failures = results?.filter((result) => result.error) ?? [];
   const total = found.reduce((sum, { keys }) => sum + keys.length, 0);
-  const listOf = (kind) => (kindNamed(declared, kind) ? listHash({ kind, prefix: text }) : keysHash({ text, kind }));
-  const card = ({ kind, keys, next }) => h("section", {},
-    cardTitle(name(kind), !only && h("a", { href: listOf(kind), "aria-label": `All keys of ${kind}` }, "All keys")),
+  const listOf = (kind, prefix) => (kindNamed(declared, kind) ? listHash({ kind, prefix }) : keysHash({ text: prefix, kind }));
+  const card = ({ kind, key: prefix, all, keys, next }) => h("section", {},
+    cardTitle(name(kind), !only && all && h("a", { href: listOf(kind, prefix), "aria-label": `All keys of ${kind}` }, "All keys")),
     h("ul", { class: "keys" }, keys.map(({ key }) => h("li", {}, keyLink(kind, key))), next && h("li", { class: "dim" }, "…")),
-    only && pager(next && keysHash({ text, kind, after: next }), of.get("after") && keysHash({ text, kind })));
+    only && pager(next && keysHash({ text: prefix, kind, after: next }), after && keysHash({ text: prefix, kind })));
+  const rights = ["Your rights cover ", sources.length > 0 ? "only some" : "none", " of these keys. ", !signedIn() && signInButton()];
+  const none = sources.length === 0 ? empty("You may not read these keys", rights) :
+    isPartial ? empty("No keys found that you may read", rights) : empty("No keys found", "A key appears after its first write. Upper and lower case differ.");
   return [
-    heading(text ? ["Keys that begin with ", name(text)] : "Keys", {
-      note: h("span", { role: "status" }, !results ? "Searching …" : `${plural(total, "key")} on this page.`),
+    heading(text ? ["Keys that begin with ", keyText(text)] : "Keys", {
+      note: h("span", { role: "status" }, !results ? !error && "Searching …" : total > 0 && [`${plural(total, "key")} on this page. `, isPartial && rights]),
     }),
-    results && found.length === 0 ? h("section", {}, empty("No keys found", "A key appears after its first write. Upper and lower case differ.")) :
-      h("div", { id: "found", class: "halves" }, found.map(card)),
-    h("div", { class: "dim" }, results?.filter(({ refused }) => refused).map(({ kind, refused }) => h("p", {}, name(kind), " cannot be listed: ", refused))),
+    h("div", { class: "stack" }, failures.map((result) => h("section", {}, h("h2", {}, name(result.kind), " cannot be listed"), unavailable(result.error)))),
+    error ? unavailable(error) : results && found.length + failures.length === 0 ? h("section", {}, none) : h("div", { id: "found", class: "halves" }, found.map(card)),
   ];
 }
 
@@ -68,19 +72,34 @@ function viewOf(of, declared) {
   return { workflow: run, queue: jobs }[typeOf(kindNamed(declared, of.get("kind")))];
 }
 
+// isAbsent reports whether nothing is stored under a key. Every key has a grain, so only a listing can tell.
+async function isAbsent(kind, key) {
+  if (!scopes("read", kind).some((scope) => scope.all && covers(scope, key))) return false;
+  for (let after = ""; ; ) {
+    const { keys, next, error } = await call("KeyService/List", { kind, prefix: key, after, limit: 1 }).catch(failed);
+    if (error) return false;
+    if (keys.length > 0 || !next) return keys[0]?.key !== key;
+    after = next;
+  }
+}
+
 // read returns the state, the owner and the messages of the key in an address. If the address names a collection, the
 // result also has that page of entries. subject is the run or the queue, if the key is one.
-export async function read(of, declared) {
-  const [kind, key, page] = [of.get("kind") ?? "", of.get("key") ?? "", pageOf(of)];
-  const failed = (error) => ({ error: error.message });
-  const [state, owner, messages, entries] = await Promise.all([
+async function read(id, of, view) {
+  const { kind, key } = id;
+  const [state, owner, mail] = await Promise.all([
     call("KeyService/Get", { kind, keys: [key] }).then(({ keys }) => keys[0], failed),
     call("ClusterService/Where", { key }).catch(failed),
-    builtIn.includes(kind) ? [] : grain(kind, "$messages", key, {}).catch(() => []),
-    page.collection && call("KeyService/Get", { kind, keys: [key], entries: { ...page, limit: shown } }).then(({ entries }) => entries, failed),
+    builtIn.includes(kind) ? { messages: [] } : grain(kind, "$messages", key).then((messages) => ({ messages: messages ?? [] }), failed),
   ]);
-  const subject = !state.error && (await viewOf(of, declared)?.read({ kind, key }, state.grain, of).catch(failed));
-  return { query: String(of), state, owner, messages: messages ?? [], entries, subject };
+  if (state.error) return { state, owner, mail };
+  const mayBeAbsent = !view && !state.map && !state.lock && !state.collections?.length && !mail.messages?.length;
+  const [subject, entries, absent] = await Promise.all([
+    view?.read(id, state.grain, of).catch(failed),
+    of.get("collection") && readEntries(id, of, state.collections).catch(failed),
+    mayBeAbsent && isAbsent(kind, key),
+  ]);
+  return { state, owner, mail, entries, subject, absent };
 }
 
 // draft is the version that the map entry had when the user started to edit it.
@@ -91,37 +110,45 @@ const lists = { workflow: ["#/workflows", "Workflows"], queue: ["#/queues", "Que
 
 const isStuck = ({ status }) => ["failed", "refused"].includes(status);
 
-// key returns the view of the key in an address. The second argument is the result of read, or empty while that runs.
-export function key(of, { state, owner, messages, entries, subject }, declared, hasHistory) {
+// key returns the view of the key in an address.
+export function key(of, declared, hasHistory, show) {
   const id = { kind: of.get("kind") ?? "", key: of.get("key") ?? "" };
   const own = kindNamed(declared, id.kind);
+  const view = viewOf(of, declared);
+  const { value, error: failure } = polled(["key", String(of), typeOf(own)], () => read(id, of, view), show, { every: shortestPause });
   const [href, title] = lists[typeOf(own)];
   const trail = [h("a", { href }, title), kindLink(declared, id.kind)];
-  const note = owner?.node ? [`Shard ${owner.shard}, on node `, name(owner.node), "."] : owner?.error;
-  const top = (more) => heading(name(id.key), { trail, ...more });
-  const storedLink = h("p", { class: "links" }, pageLink(id, { stored: true }, "Stored data"));
-  if (!state) return [top(), unavailable()];
-  const error = state.error ?? subject?.error;
-  if (error) return [top({ note }), h("p", { class: "notice bad" }, name(error)), !state.error && storedLink, pendingMessages(id, messages)];
+  const top = (more) => heading(keyText(id.key), { trail, ...more });
+  if (!value) return [top(), unavailable(failure)];
 
-  const view = subject && viewOf(of, declared);
+  const { state, owner, mail, entries, subject, absent } = value;
+  const { messages = [] } = mail;
+  const note = owner.node && [`Shard ${owner.shard}, on node `, name(owner.node), "."];
+  const storedLink = h("p", { class: "links" }, pageLink(id, { stored: true }, "Stored data"));
+  const error = state.error ?? subject?.error;
+  if (error) return [top({ note }), h("section", {}, unavailable(error)), !state.error && storedLink, pendingMessages(id, messages)];
+
+  const mayWrite = may("write", id.kind, id.key);
+  const methods = own?.methods.filter(({ write }) => mayWrite || !write);
+  const messageCard = (some) => (mail.error ? h("section", {}, h("h2", {}, "Messages"), unavailable(mail.error)) : pendingMessages(id, some));
   if (view) {
-    const mayWrite = own.methods.some(({ write }) => write);
     return [
-      top({ status: view.status(subject), actions: mayWrite && view.actions(subject, messages) }),
-      h("div", { class: "stack" }, view.cards(subject, { of, messages, mayWrite })),
-      pendingMessages(id, messages.filter((message) => isStuck(message) && !message.task)),
-      callForm(id, own.methods.filter((method) => view.offers?.(subject, method.name) ?? true)),
+      top({ status: view.status(subject), actions: mayWrite && view.actions(subject, mail.messages) }),
+      h("div", { class: "stack" }, view.cards(subject, { of, messages: mail.messages, mayWrite })),
+      messageCard(messages.filter((message) => isStuck(message) && !message.task)),
+      callForm(id, methods.filter((method) => view.offers?.(subject, method.name) ?? true)),
       storedLink,
     ];
   }
   return [
     top({ note }),
-    h("section", {}, cardTitle("State", hasHistory && id.kind !== "lock" && historyLink(id, "History")), stateOf({ ...id, state })),
+    h("section", {}, cardTitle("State", hasHistory && id.kind !== "lock" && historyLink(id, "History")),
+      h("p", { id: "absent", class: "notice warn" }, absent && "Nothing is stored under this key. Check its spelling: a key is stored after its first write."),
+      stateOf({ ...id, state, absent, mayWrite })),
     state.collections?.length > 0 ? collections(id, state.collections) : noCard(),
-    entries && entryPage(id, pageOf(of), entries),
-    pendingMessages(id, messages),
-    !builtIn.includes(id.kind) && callForm(id, own?.methods),
+    entries && entryPage(id, of, entries),
+    messageCard(messages),
+    !builtIn.includes(id.kind) && callForm(id, methods),
   ];
 }
 
@@ -130,12 +157,13 @@ function stateOf(of) {
   if (counter) return counterState(of, counter);
   if (map) return mapState(of, map);
   if (lock) return lockState(of, lock);
+  if (of.absent) return grain && source(pretty(grain), "The state with which a new grain begins");
   return grain ? [fieldList(parse(grain)), source(pretty(grain))] : h("p", {}, "The grain has no state.");
 }
 
 const expiry = (ttl) => ttl && h("p", {}, `Expires in ${lasted(seconds(ttl))}.`);
 
-function counterState({ key }, { value, ttl }) {
+function counterState({ key, mayWrite }, { value, ttl }) {
   const add = (delta) => submit({
     title: `Adding ${delta}`, of: key, repeats: true,
     run: (once) => change("CounterService/Add", { key, delta }, once).then(() => `Added ${delta}.`),
@@ -148,12 +176,12 @@ function counterState({ key }, { value, ttl }) {
   const number = (field, placeholder) => h("input", { name: field, inputmode: "numeric", pattern: "-?[0-9]+", required: true, autocomplete: "off", placeholder });
   return [
     h("p", { class: "value" }, value), h("div", {}, expiry(ttl)),
-    h("form", { onsubmit: submitted((form) => add(form.get("delta"))) }, h("label", {}, "Add ", number("delta", "1 or -1")), h("button", {}, "Add")),
-    h("form", { onsubmit: submitted((form) => set(form.get("value"))) }, h("label", {}, "Set to ", number("value")), h("button", {}, "Set")),
+    mayWrite && h("form", { onsubmit: submitted((form) => add(form.get("delta"))) }, h("label", {}, "Add ", number("delta", "1 or -1")), h("button", {}, "Add")),
+    mayWrite && h("form", { onsubmit: submitted((form) => set(form.get("value"))) }, h("label", {}, "Set to ", number("value")), h("button", {}, "Set")),
   ];
 }
 
-function mapState({ key }, { found, value, text, version, ttl }) {
+function mapState({ key, mayWrite }, { found, value, text, version, ttl }) {
   const save = (form, element) => {
     const typed = form.get("text");
     const request = { key, expectedVersion: draft ?? version, text: text?.includes("\r\n") ? typed.replace(/\r?\n/g, "\r\n") : typed };
@@ -178,9 +206,10 @@ function mapState({ key }, { found, value, text, version, ttl }) {
   return [
     found ? h("p", {}, `Version ${version}.`) : h("p", {}, "The entry does not exist."), h("div", {}, expiry(ttl)),
     found && text === undefined ? h("p", {}, `${atob(value).length} bytes of binary data.`) :
+      !mayWrite ? found && h("pre", { tabindex: 0 }, text.split("\n").map((line) => [name(line), "\n"])) :
       h("form", { oninput: () => (draft ??= version), onsubmit: submitted(save) },
         h("label", {}, "Value", h("textarea", { name: "text", rows: 8, dir: "auto", spellcheck: "false" }, text ?? "")), h("button", {}, "Save")),
-    found && h("button", { type: "button", onclick: remove }, "Delete"),
+    found && mayWrite && h("button", { type: "button", onclick: remove }, "Delete"),
   ];
 }
 
@@ -191,7 +220,7 @@ function lockState({ key }, { held, permits, holds, waiters, holders, queue }) {
     table("holders", "Holders", ["Owner", "Held for", "Lease expires in", "Token"], holders.slice(0, shown).map((holder) =>
       [name(holder.owner), holder.heldFor ? lasted(seconds(holder.heldFor)) : "–", lasted(seconds(holder.ttl)), holder.token])),
     queue.length > 0 && table("queue", "Waiters, in queue order", ["Owner", "State"], queue.slice(0, shown).map((waiter) => [name(waiter.owner), waiter.away ? "not reconnected yet" : "waiting"])),
-    held && h("button", { type: "button", onclick: () => act({
+    held && mayOperate() && h("button", { type: "button", onclick: () => act({
       title: "Releasing the lock", of: key,
       confirm: () => ask("Force-release the lock?",
         "The holder is not notified and may still be working. Writes that it guards with its fencing token will be rejected. Make sure that it has stopped.",
@@ -209,7 +238,7 @@ function callMethod({ kind, key }, method, text, reads) {
   return (reads ? act : submit)({
     title: method, of: [kind, key, pretty(text)], reads, repeats: !reads,
     confirm: () => reads || !destructive.test(wordsOf(method)) || ask(["Call ", name(method), "?"], explanation, `Call ${method}`, [], "Back"),
-    run: async (once) => `${method} returned ${JSON.stringify(await grain(kind, method, key, text ? exact(text) : undefined, once))}`,
+    run: async (once) => `${method} returned ${JSON.stringify(await invoke(kind, method, key, text ? exact(text) : undefined, once))}`,
   });
 }
 
@@ -235,40 +264,6 @@ function callForm({ kind, key }, methods) {
       h("button", { class: "strong" }, "Call")));
 }
 
-// pageOf returns the page of entries that the query of a key's view selects.
-const pageOf = (query) => ({ collection: query.get("collection") ?? "", after: query.get("after") ?? "", backward: query.get("backward") === "true" });
-
-const pageLink = (of, page, text) => h("a", { href: `#/key?${new URLSearchParams({ ...of, ...page })}` }, text);
-
-const collectionType = ({ name, keyType }) => (name.endsWith(".subscribers") ? "subscribers" : keyType ? "table" : "feed");
-
-function collections(of, all) {
-  return h("section", {}, h("h2", {}, "Collections"),
-    table("collections", "The tables and feeds of this grain", ["Name", "Type", "Entries"], all.map((one) =>
-      [pageLink(of, { collection: one.name, backward: !one.keyType }, name(one.name)), collectionType(one), one.len])));
-}
-
-// entryTable has a column for each field of the values, if they are records with few fields.
-function entryTable(entries, backward) {
-  const timed = entries.some(({ atMs }) => Number(atMs) > 0);
-  const values = entries.map(({ value }) => parse(value));
-  const names = namesOf(values);
-  const paths = values.every(isRecord) && names.length <= mostColumns ? names.map((field) => [field]) : [[]];
-  return table("entries", `Entries in ${backward ? "descending" : "ascending"} order`,
-    ["Key", ...(timed ? ["Time"] : []), ...paths.map(([field]) => field ?? "Value")],
-    entries.map(({ key, atMs }, i) =>
-      [cell(parse(key), Infinity), ...(timed ? [moment(Number(atMs))] : []), ...paths.map((path) => foldedCell(member(values[i], path), path[0]))]));
-}
-
-function entryPage(of, { collection, after, backward }, { error, entries, next }) {
-  return h("section", { tabindex: -1, "data-start": true }, h("h2", {}, "Entries of ", name(collection)),
-    error ? h("p", { class: "bad" }, error) : entries.length === 0 ? h("p", {}, "There are no entries on this page.") : entryTable(entries, backward),
-    h("p", {},
-      next && [pageLink(of, { collection, backward, after: next }, "Next page"), " · "],
-      after && [pageLink(of, { collection, backward }, "First page"), " · "],
-      pageLink(of, { collection, backward: !backward }, "Reverse the order")));
-}
-
 // backgroundNote returns the text that marks a message as a task or a periodic reminder.
 function backgroundNote({ schedule, task }) {
   if (schedule) return ` (${schedule})`;
@@ -280,7 +275,7 @@ const results = { Retry: "The message is being tried again. It stays here if it 
 
 // changeMessage retries or drops a message, and returns a description of the result.
 async function changeMessage(action, message) {
-  const { done, failures } = (await call(`MessageService/${action}`, { messages: [message] })).results;
+  const { done, failures } = (await change(`MessageService/${action}`, { messages: [message] })).results;
   if (failures.length) throw new Error(failures[0].message);
   return done ? results[action] : "The message had already gone.";
 }
@@ -288,23 +283,25 @@ async function changeMessage(action, message) {
 function pendingMessages({ kind, key }, messages) {
   if (messages.length === 0) return noCard();
   const button = (title, id, explanation) => h("button", { type: "button", "aria-label": `${title} ${id}`, onclick: () => act({
-    title, of: [kind, key, id],
+    title, of: [kind, key, id], starts: title === "Retry",
     confirm: () => !explanation || ask(`${title} the message?`, explanation, title),
     run: () => changeMessage(title, { kind, key, id }),
   }) }, title);
-  const other = (address) => address !== `${kind}/${key}` && name(address);
+  const other = (word, address) => address && address !== `${kind}/${key}` && [word, name(address), " "];
   const actions = ({ id, status, schedule, task }) => {
     const stuck = isStuck({ status });
     const effect = task ? "The task is canceled, and its grain receives no result." : schedule ? "The periodic reminder is canceled." : "The message is deleted and will never be delivered.";
-    return Boolean(stuck || task || schedule) && [stuck && button("Retry", id), button("Drop", id, effect)];
+    return may("write", kind, key) && Boolean(stuck || task || schedule) && [stuck && button("Retry", id), button("Drop", id, effect)];
   };
   return h("section", {}, h("h2", {}, "Messages"),
-    table("messages", "Pending messages to and from this grain", ["Status", "From", "To", "Method", "Request", "When", "Error or name", ...numeric("Actions")],
+    table("messages", "Pending messages to and from this grain", ["Status", "Message", "Error or name", ...numeric("Actions")],
       messages.slice(0, shown).map((message) => [
-        message.status, other(message.from), other(message.to),
-        name(methodTitle(message.method.slice(message.method.indexOf("/") + 1)) + backgroundNote(message)),
-        h("span", { class: "short" }, cell(message.request)),
-        message.due_at ? moment(Date.parse(message.due_at)) : "–", (message.why ?? message.name) && name(message.why ?? message.name),
+        [message.status, message.due_at && h("small", {}, "due ", moment(Date.parse(message.due_at)))],
+        [
+          name(methodTitle(message.method.slice(message.method.indexOf("/") + 1)) + backgroundNote(message)), " ",
+          h("span", { class: "tag" }, other("from ", message.from), other("to ", message.to)), h("small", { class: "short" }, cell(message.request)),
+        ],
+        message.why ? name(causeOf(message.why)) : message.name && name(message.name),
         actions(message),
       ])));
 }

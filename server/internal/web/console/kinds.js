@@ -1,11 +1,13 @@
 // The view of the user-defined kinds: their sizes, and the calls, errors and latency of each method.
-import { call } from "./api.js";
+import { may } from "./access.js";
+import { call, failed } from "./api.js";
 import { h, noCard, numeric, steady, submitted, table } from "./dom.js";
 import { bytes, count, name, plural, rate, took } from "./format.js";
 import { indexesCard } from "./indexes.js";
 import { builtIn } from "./keys.js";
 import { isInternal, kindLink, kindNamed, methodTitle, typeOf } from "./library.js";
 import { amount, cardTitle, empty, heading, meter } from "./parts.js";
+import { polled } from "./polled.js";
 
 const shownInOverview = 10; // kinds
 const lowestRate = 0.01; // a sampled rate decays without reaching zero
@@ -30,7 +32,7 @@ const slowest = ({ handler, reply }) => Math.max(handler?.slowest ?? 0, reply?.s
 const percent = (part, all) => `${rate(Math.min(100, (100 * part) / all))}%`;
 
 // tally shows a total, and its share of the calls in the last minute.
-const tally = (total, lately, all, tone) => [lately > 0 && [tag(`${percent(lately, all)} now ·`), " "], amount(total, tone)];
+const tally = (total, lately, all, tone) => [amount(total, tone), lately > 0 && h("small", {}, `${percent(lately, all)} of recent calls`)];
 
 // Each column has a heading, the value to sort by, and the content of a cell.
 const columns = [
@@ -48,12 +50,13 @@ const columns = [
 const counted = 10000; // the most keys that one request lists
 const countedPages = 30; // a count reads all keys, so a kind that needs more requests has none
 
-// countGrains returns the number of a kind's stored grains, or undefined if there are too many, if the user may not
-// list them, or if the count is no longer wanted.
-async function countGrains(kind, isWanted) {
-  for (let pages = 0, total = 0, after = ""; pages < countedPages && isWanted(); pages++) {
-    const page = await call("KeyService/List", { kind, after, limit: counted }).catch(() => undefined);
-    if (!page) break;
+const countEvery = 60000; // milliseconds
+
+// countGrains returns the number of a kind's stored grains, or undefined if there are too many or they cannot be listed.
+async function countGrains(kind, signal) {
+  for (let pages = 0, total = 0, after = ""; pages < countedPages; pages++) {
+    const page = await call("KeyService/List", { kind, after, limit: counted }, signal).catch(failed);
+    if (page.error) break;
     total += page.keys.length;
     after = page.next;
     if (!after) return total;
@@ -61,12 +64,18 @@ async function countGrains(kind, isWanted) {
   return undefined;
 }
 
-// countKinds fills a map with the number of grains of each kind, as text. It sends one request at a time.
-export async function countKinds(declared, sizes, isWanted, show) {
-  for (const { name: kind } of declared) {
-    sizes.set(kind, (await countGrains(kind, isWanted))?.toLocaleString("en"));
-    if (isWanted()) show();
-  }
+// sizesOf polls a map with the number of grains of each kind, as text. It sends one request at a time.
+function sizesOf(declared, show) {
+  const names = declared.map((kind) => kind.name).filter((kind) => may("read", kind, ""));
+  const { value } = polled(["sizes", names], async (signal, partial) => {
+    const sizes = new Map();
+    for (const kind of names) {
+      sizes.set(kind, (await countGrains(kind, signal))?.toLocaleString("en"));
+      partial(sizes);
+    }
+    return sizes;
+  }, show, { every: countEvery, timeout: 10 * countEvery });
+  return value;
 }
 
 // totalsOf returns each kind with its methods that have run, in the order of the names. sum adds up a field of those.
@@ -99,7 +108,7 @@ export function kindsCard(methods, declared, nodes) {
   const load = (calls) => busiest > 0 && [rate(calls), meter(calls / busiest)];
   const more = all.length > 0 && h("a", { href: "#/kinds" }, all.length > top.length ? `All ${all.length} kinds` : "All methods");
   return h("section", {}, cardTitle("Kinds", more),
-    table("kinds", all.length > 0 ? "The counts began when the nodes started." : "", ["Kind", ...numeric("Calls/s", "Calls", "Failed")], [
+    table("kinds", all.length > 0 ? "The counts began when the nodes started, and include messages and tasks." : "", ["Kind", ...numeric("Calls/s", "Calls", "Failed")], [
       ...all.filter((kind) => top.includes(kind)).map(({ title, sum }) =>
         [title, load(sum("rate")), amount(sum("runs")), tally(sum("failed"), sum("failedRate"), sum("rate"), "bad")]),
       ...used.map(({ kind, calls }) => [[kindLink(declared, kind), tag("built in")], load(calls), false, false]),
@@ -134,7 +143,8 @@ function sortable([title], i, show) {
   } };
 }
 
-export function kinds({ methods = [], indexes = [] }, declared, sizes, show) {
+export function kinds({ methods = [], indexes = [] }, declared, show) {
+  const sizes = sizesOf(declared, show);
   const all = ownMethods(methods, declared);
   const totals = totalsOf(all, declared);
   const names = totals.map(({ kind }) => kind);

@@ -57,9 +57,9 @@ export function unversioned(stored) {
   return value === null || (isRecord(value) && Object.keys(value).length === 0) ? undefined : value;
 }
 
-// causeOf returns the error of a message or a task, without the prefixes that name its handler.
-export const causeOf = (error) => error.replace(/^(quern: )?(HANDLER_FAILED: [^\s/]+\/\S+: )?(quern: )?/, "");
+// causeOf returns the error of a message or a task, without the prefixes that name its handler and the advice for programmers.
+export const causeOf = (error) => error.replace(/^(quern: )?(HANDLER_FAILED: [^\s/]+\/\S+: )?(quern: )?/, "").replace(/ \(not a refusal: [^()]*\)$/, "");
 
 // fault renders the error of a run, an operation or a job.
 export const fault = ({ Refusal, Reason, Message }, most) =>
-  shorten([Refusal ?? (Reason !== "HANDLER_FAILED" && Reason), Message].filter(Boolean).join(": ") || "Failed", most);
+  shorten([Refusal ?? (Reason !== "HANDLER_FAILED" && Reason), Message && causeOf(Message)].filter(Boolean).join(": ") || "Failed", most);

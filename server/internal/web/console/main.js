@@ -1,247 +1,196 @@
-// The console's entry point: it selects the view and keeps it up to date.
+// The console's entry point: it selects the view and draws it. The views get their data from polled.js.
+import * as access from "./access.js";
 import * as actions from "./actions.js";
-import { activity, call, isDenied, signIn, signedIn, wasDenied } from "./api.js";
+import { activity, call, isDenied, signOut, signedIn } from "./api.js";
 import { draw } from "./charts.js";
-import { ask, h, patch } from "./dom.js";
+import { h, patch } from "./dom.js";
 import { dateText, hashOf, name } from "./format.js";
 import { directory, grains, successor } from "./grains.js";
 import * as past from "./history.js";
 import * as keys from "./keys.js";
-import { countKinds, kinds } from "./kinds.js";
+import { kinds } from "./kinds.js";
 import { kindNamed, namesOfType, typeOf } from "./library.js";
-import * as messages from "./messages.js";
-import * as nodes from "./nodes.js";
+import { messages } from "./messages.js";
+import { nodes } from "./nodes.js";
 import { overview } from "./overview.js";
-import { heading, unavailable } from "./parts.js";
-import * as polled from "./polled.js";
+import { heading, signInButton, unavailable } from "./parts.js";
+import * as queries from "./polled.js";
 import { queues } from "./queues.js";
 import * as search from "./search.js";
 import { workflows } from "./workflows.js";
 
-const every = 2000; // milliseconds
-const view = document.getElementById("view");
-const away = document.getElementById("away");
-const sign = document.getElementById("sign");
+// These are the pauses between two reads, in milliseconds. Every page reads the kinds, and so notices an outage,
+// another program and a change of the user's rights. A page with stored data needs the report only for its header.
+const kindsEvery = 4000;
+const headerEvery = 30000;
 
-// The state of the page. answer is the node's latest activity report, declared its kinds and their
-// methods, denied the reason why the user may not see that report, read the key being viewed, found the
-// latest search results, page a page of stuck messages or of past states, and sizes the number of grains of
-// each kind.
-const unknown = { answer: undefined, declared: undefined, denied: undefined, read: undefined, found: undefined, page: undefined, sizes: undefined };
-const known = { ...unknown };
-
-// visits counts the changes of the address and of the user. A response to an earlier visit is ignored.
-let visits = 0;
-
-// These views read their page once, instead of polling.
-const paged = { "/messages": messages, "/history": past };
+const [view, away, sign, user] = ["view", "away", "sign", "user"].map((id) => document.getElementById(id));
 
 // These views show stored data. All others show the activity report, which needs the right operate.
 const dataPaths = ["/key", "/keys", "/grains", "/history", "/messages", "/workflows", "/queues"];
 
-const typeIn = (of) => typeOf(kindNamed(known.declared ?? [], of.get("kind")));
+const typeIn = (of, declared) => typeOf(kindNamed(declared, of.get("kind")));
 
 // redirect returns the address that replaces the given one, if any.
-function redirect(path, of) {
+function redirect(path, of, declared) {
   if (path === "/index") return successor(of);
   const isPlainList = path === "/grains" && [...of.keys()].every((field) => ["kind", "prefix"].includes(field));
-  return isPlainList && typeIn(of) !== "grain" && hashOf(`/${typeIn(of)}s`, Object.fromEntries(of));
+  return isPlainList && typeIn(of, declared) !== "grain" && hashOf(`/${typeIn(of, declared)}s`, Object.fromEntries(of));
 }
 
-function route() {
+function route(declared) {
   const [path, ...query] = (location.hash.slice(1) || "/").split("?");
   const of = new URLSearchParams(query.join("?"));
-  const other = redirect(path, of);
+  const other = redirect(path, of, declared);
   if (!other) return { path, of };
   history.replaceState(null, "", other);
-  return route();
+  return route(declared);
 }
+
+let rights; // as JSON
+
+// readKinds returns the result of the query for the kinds and the user. If the user's rights have changed, everything is read again.
+function readKinds() {
+  const listed = queries.polled("kinds", () => call("KindService/List", {}), show, { every: kindsEvery });
+  const caller = isDenied(listed.error) ? { enforced: true, rights: [] } : listed.value?.caller;
+  access.setCaller(caller);
+  const latest = caller && JSON.stringify(caller);
+  if (rights && latest && rights !== latest) reload();
+  rights = latest;
+  return listed;
+}
+
+// readReport does not wait for the kinds, which a node in trouble may not list.
+function readReport(every) {
+  if (!access.mayOperate()) return {};
+  return queries.polled("report", async () => ({ ...(await activity()), asked: Date.now() }), show, { every });
+}
+
+let hasArrived = false; // the address has changed, and the view's start has not got the focus yet
 
 function show() {
-  const { path, of } = route();
-  const { answer, denied } = known;
-  patch(view,
-    actions.notices(),
-    dataPaths.includes(path) ? dataView(path, of) : activityView(path));
-  if (answer && !denied) draw(answer.points);
-  frame(path, of);
+  const listed = readKinds();
+  const { path, of } = route(listed.value?.kinds ?? []);
+  const hasData = dataPaths.includes(path);
+  const report = readReport(hasData ? headerEvery : queries.shortestPause);
+  if (path !== "/grains") search.forget();
+  patch(view, actions.notices(),
+    isDenied(listed.error) ? gate(listed.error) : hasData ? dataView(path, of, listed, report) : activityView(path, listed, report));
+  queries.sweep();
+  if (report.value) draw(report.value.points);
+  frame(path, of, listed, report);
+
+  // A view may have an element with the attribute data-start, which has what the link was about.
+  const start = hasArrived && document.activeElement === view && view.querySelector("[data-start]");
+  if (!start) return;
+  hasArrived = false;
+  start.focus();
+  if (start.matches("section")) start.scrollIntoView();
 }
 
-function dataView(path, of) {
-  const { answer, declared, denied, read, found, page } = known;
-  if (!declared) return unavailable();
-  const current = (result) => (result?.query === String(of) ? result : undefined);
-  // Only the activity report says whether backups are continuous, so a user without it gets the links in any case.
-  const hasHistory = Boolean(denied || answer?.status.nodes.some(({ backups }) => backups?.lagSeconds !== undefined));
+// gate replaces every view for a user who may see nothing.
+function gate({ status, message }) {
+  const [title, text] = !signedIn() ? ["Sign in to see this page", "This node shows its data only to the users in its access file. Your operator can give you a token."] :
+    status === 401 ? ["Your token is not valid", [name(`The node says: ${message}.`), " Sign in with another one."]] :
+    ["Access denied", "Your user has no right to read data or to operate the cluster."];
+  return h("section", {}, h("div", { class: "empty" }, h("h1", {}, title), h("p", {}, text), signInButton()));
+}
+
+function dataView(path, of, { value, error }, report) {
+  if (!value) return unavailable(error);
+  const { kinds: declared, history: hasHistory } = value;
   switch (path) {
-    case "/key": return keys.key(of, current(read) ?? {}, declared, hasHistory);
-    case "/keys": return keys.search(of, current(found)?.results, declared);
+    case "/key": return keys.key(of, declared, hasHistory, show);
+    case "/keys": return keys.search(of, keys.kindsOf(report.value, declared), declared, show);
     case "/grains": return grains(of, declared, hasHistory, show);
-    case "/history": return past.history(of, current(page), reload);
-    case "/messages": return messages.messages(of, current(page), declared, { reload, show });
+    case "/history": return past.history(of, show);
+    case "/messages": return messages(of, declared, show);
     case "/workflows": return workflows(of, declared, show);
     default: return queues(of, declared, show);
   }
 }
 
-function activityView(path) {
-  const { answer, declared = [], denied, sizes } = known;
-  if (denied) {
+function activityView(path, listed, { value, error }) {
+  const declared = listed.value?.kinds;
+  if (!access.mayOperate()) {
     const note = ["The status of the nodes needs the right ", h("code", {}, "operate"), ". You can search for the keys that you may read."];
     if (path === "/" && declared.length > 0) return [heading("Overview", { note }), directory(declared)];
     return [
       h("section", {}, h("div", { class: "empty" },
-        h("h1", {}, signedIn() ? "Access denied" : "Sign in to see this page"),
-        h("p", {}, note),
-        signedIn() ? h("p", {}, name(denied)) : h("button", { type: "button", class: "strong", onclick: changeUser }, "Sign in"))),
+        h("h1", {}, signedIn() ? "Access denied" : "Sign in to see this page"), h("p", {}, note), !signedIn() && signInButton())),
       directory(declared),
     ];
   }
-  if (!answer) return unavailable();
-  if (path === "/nodes") return nodes.nodes(answer, show);
-  return path === "/kinds" ? kinds(answer, declared, sizes, show) : overview(answer, known.declared, show);
+  if (!value) return unavailable(declared || !isDenied(error) ? error : undefined); // the kinds will explain a denial
+  if (path === "/nodes") return nodes(value, show);
+  return path === "/kinds" ? kinds(value, declared ?? [], show) : overview(value, declared, show);
 }
 
 // frame updates the header and the title of the page. The header offers only the views that apply.
-function frame(path, of) {
-  const { answer, declared = [], denied } = known;
-  const hasKinds = keys.kindsOf(answer, declared).length > keys.builtIn.length;
+function frame(path, of, listed, { value: report }) {
+  const { kinds: declared = [], caller } = listed.value ?? {};
+  const hasKinds = keys.kindsOf(report, declared).length > keys.builtIn.length;
   const applies = {
     "#/workflows": namesOfType(declared, "workflow").length > 0,
     "#/queues": namesOfType(declared, "queue").length > 0,
-    "#/kinds": hasKinds && !denied,
+    "#/kinds": hasKinds && access.mayOperate(),
     "#/messages": hasKinds,
-    "#/nodes": !denied,
+    "#/nodes": access.mayOperate(),
   };
-  const list = typeIn(of) === "grain" ? "#/keys" : `#/${typeIn(of)}s`;
+  const list = typeIn(of, declared) === "grain" ? "#/keys" : `#/${typeIn(of, declared)}s`;
   const here = ["/key", "/grains", "/history"].includes(path) ? list : `#${path}`;
   for (const link of document.querySelectorAll("nav a")) {
     link.ariaCurrent = link.hash === here ? "page" : null;
     link.hidden = link.hash !== here && applies[link.hash] === false;
   }
+  patch(user, caller?.user && [h("small", {}, "Signed in as "), name(caller.user)]);
   sign.textContent = signedIn() ? "Sign out" : "Sign in";
-  sign.hidden = !signedIn() && !wasDenied && !answer?.status.nodes.some(({ access }) => access);
-  if (answer?.status.cluster) patch(document.getElementById("cluster"), name(answer.status.cluster));
-  const urgent = answer?.findings.filter((finding) => finding.urgent).length ?? 0;
-  document.title = `${away.textContent ? "? " : urgent ? `${urgent}! ` : ""}${answer?.status.cluster || "Quern"}`;
+  sign.parentNode.hidden = !signedIn() && !caller && !isDenied(listed.error);
+
+  const outage = queries.outage();
+  patch(away, outage && [
+    h("strong", {}, "This page is out of date. "), `The node has not delivered its data since ${dateText(outage.since)} (`, name(outage.error.message),
+    "). The page keeps trying. If that lasts, open another node's console, and check this node's process.",
+  ]);
+  patch(document.getElementById("cluster"), name(report?.status.cluster || "Quern"));
+  const urgent = report?.findings.filter((finding) => finding.urgent).length ?? 0;
+  document.title = `${outage ? "? " : urgent ? `${urgent}! ` : ""}${report?.status.cluster || "Quern"}`;
+}
+
+// reload makes the next drawing read everything again.
+function reload() {
+  queries.expire();
+  search.forget();
 }
 
 actions.events.addEventListener("change", show);
 actions.events.addEventListener("end", () => {
-  polled.forget();
-  known.page = undefined;
-  refresh();
+  queries.expire();
+  show();
 });
 
-// refresh fetches the data for the current view and redraws it.
-async function refresh() {
-  const began = visits;
-  const learn = (facts) => began === visits && Object.assign(known, facts);
-  try {
-    await (dataPaths.includes(route().path) ? fetchData(learn) : fetchActivity(learn));
-    away.textContent = "";
-  } catch (error) {
-    if (!away.textContent) {
-      away.textContent = `The node has not responded since ${dateText(Date.now())} (${error.message}). This page shows its last response. ` +
-        "Try another node's console, and check this node's process.";
-    }
-  }
-  show();
-}
-
-// The kinds are read again now and then, because the node may have restarted with another program.
-const kindsEvery = 15000; // milliseconds
-let kindsReadAt = 0;
-
-const lacksKinds = () => !known.declared || away.textContent !== "" || Date.now() - kindsReadAt > kindsEvery;
-
-// readReport returns the activity report, or the reason why the user may not see it.
-async function readReport() {
-  try {
-    return { answer: { ...(await activity()), asked: Date.now() }, denied: undefined };
-  } catch (error) {
-    if (isDenied(error)) return { denied: error.message };
-    throw error;
-  }
-}
-
-// fetchActivity passes the activity report to learn. The report does not wait for the kinds, which a node in trouble may not list.
-async function fetchActivity(learn) {
-  const listed = lacksKinds() && declaredKinds().then((declared) => learn({ declared })).then(show, () => {});
-  learn(await readReport());
-  if (route().path !== "/kinds" || known.sizes || known.denied) return;
-  await listed;
-  if (!known.declared) return;
-  const sizes = new Map();
-  learn({ sizes });
-  countKinds(known.declared, sizes, () => known.sizes === sizes, show); // the view keeps refreshing meanwhile
-}
-
-// fetchData passes the data that a view lacks to learn. The lists of grains, runs and queues send their own requests.
-async function fetchData(learn) {
-  const { path, of } = route();
-  const reported = !known.answer && !known.denied && readReport().then(learn).then(show, () => {}); // for the header
-  let { declared } = known;
-  if (lacksKinds()) {
-    declared = await declaredKinds();
-    learn({ declared });
-    show();
-  }
-  if (path === "/key") {
-    learn({ read: await keys.read(of, declared) });
-  } else if (path === "/keys" && known.found?.query !== String(of)) {
-    await reported; // for the kinds that only other nodes serve
-    learn({ found: await keys.find(of, keys.kindsOf(known.answer, declared)) });
-  } else if (path in paged && known.page?.query !== String(of)) {
-    learn({ page: await paged[path].read(of) });
-  }
-}
-
-// declaredKinds returns the kinds and methods that the user may see.
-async function declaredKinds() {
-  kindsReadAt = Date.now();
-  try {
-    return (await call("KindService/List", {})).kinds;
-  } catch (error) {
-    if (isDenied(error)) return [];
-    throw error;
-  }
-}
-
-// reload reads the page of messages or states again.
-function reload() {
-  known.page = undefined;
-  show();
-  return refresh();
-}
-
-// follow polls the node, one request at a time, while the page is visible.
-async function follow() {
-  for (;;) {
-    if (!document.hidden) await refresh();
-    await new Promise((resolve) => setTimeout(resolve, every));
-  }
-}
-
-// A view may have an element with the attribute data-start, which has what the link was about, and gets the focus.
-addEventListener("hashchange", async () => {
-  visits++;
-  if (route().path !== "/grains") search.forget();
-  Object.assign(known, { page: undefined, sizes: undefined });
+addEventListener("hashchange", () => {
   keys.forgetDraft();
-  actions.forgetEnded();
   view.focus();
   scrollTo(0, 0);
-  await refresh();
-  if (document.activeElement === view) view.querySelector("[data-start]")?.focus();
+  hasArrived = true;
+  actions.forgetEnded();
 });
+
+// go opens an address, or reads it again if it is the current one.
+function go(hash) {
+  if (hash === location.hash) {
+    reload();
+    show();
+  }
+  location.hash = hash;
+}
+
+addEventListener("click", ({ target }) => target.closest("a[href^='#']")?.hash === location.hash && go(location.hash));
 
 document.getElementById("search").addEventListener("submit", (event) => {
   event.preventDefault();
-  known.found = undefined;
-  const hash = `#/keys?${new URLSearchParams({ text: new FormData(event.target).get("text") })}`;
-  if (location.hash === hash) refresh();
-  else location.hash = hash;
+  go(`#/keys?${new URLSearchParams({ text: new FormData(event.target).get("text").trim() })}`);
 });
 
 addEventListener("keyup", (event) => {
@@ -249,23 +198,24 @@ addEventListener("keyup", (event) => {
   document.querySelector("#search input").focus();
 });
 
-async function changeUser() {
-  if (signedIn()) {
-    signIn("");
-  } else {
-    const fields = await ask("Sign in", "The token is kept only in this tab, until you close it.", "Sign in", [{ label: "Token ", type: "password", autocomplete: "off" }]);
-    if (!fields) return;
-    signIn(fields[0]);
-  }
-  visits++;
-  Object.assign(known, unknown);
+// forgetData leaves nothing of what the previous user has seen or typed.
+function forgetData() {
+  queries.forget();
   search.forget();
-  past.forget();
-  polled.forget();
-  actions.forgetAll();
-  refresh();
+  keys.forgetDraft();
+  view.replaceChildren();
 }
 
-sign.addEventListener("click", changeUser);
+access.events.addEventListener("change", () => {
+  forgetData();
+  actions.forgetEnded();
+});
 
-follow();
+sign.addEventListener("click", () => {
+  if (!signedIn()) return access.askForToken();
+  signOut();
+  forgetData();
+  actions.forgetAll();
+});
+
+show();

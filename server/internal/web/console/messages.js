@@ -1,11 +1,13 @@
 // The view of the stuck messages, in which many messages can be retried or dropped at once.
+import { may } from "./access.js";
 import { act } from "./actions.js";
-import { answered, call } from "./api.js";
-import { ask, h, submitted, table } from "./dom.js";
+import { call, change, isDenied } from "./api.js";
+import { ask, h, steady, submitted, table } from "./dom.js";
 import { cell, masked, parse } from "./fields.js";
 import { keyLink, moment, name, plural } from "./format.js";
 import { causeOf, isInternal, kindNamed, methodTitle, typeOf } from "./library.js";
-import { badge, empty, heading, pager } from "./parts.js";
+import { badge, empty, heading, pager, unavailable } from "./parts.js";
+import { expire, polled } from "./polled.js";
 
 const shown = 50; // messages on a page
 const perCall = 200; // messages that one call retries or drops
@@ -21,69 +23,62 @@ const idOf = ({ ref }) => JSON.stringify([ref.kind, ref.key, ref.id]);
 
 const grainOf = (ref) => JSON.stringify([ref.kind, ref.key]);
 
-// selected holds the IDs of the selected messages. busy describes the action in progress, if any.
-const selected = new Set();
-let busy = "";
+// visit holds the state of the view at one address: the IDs of the selected messages, and the progress of an action.
+let visit = {};
+
+const mayChange = ({ ref }) => may("write", ref.kind, ref.key);
 
 // list returns at most the given number of messages, and the cursor of the following messages.
-async function list(filter, after, most) {
+async function list(filter, after, most, signal) {
   const messages = [];
   do {
-    const page = await call("MessageService/List", { ...filter, after, limit: Math.min(most - messages.length, 1000) });
+    const page = await call("MessageService/List", { ...filter, after, limit: Math.min(most - messages.length, 1000) }, signal);
     messages.push(...page.messages);
     after = page.next;
   } while (after && messages.length < most);
   return { messages, next: after };
 }
 
-// read returns the page that the query selects. The page is not polled, because reading it can be
-// expensive and because its rows should not move while the user selects them.
-export async function read(query) {
-  selected.clear();
-  try {
-    return { query: String(query), ...(await list(filterOf(query), query.get("after") ?? "", shown)) };
-  } catch (error) {
-    if (!answered(error)) throw error;
-    return { query: String(query), error: [401, 403].includes(error.status) ? `You need the right ${error.message} to see these messages.` : error.message };
-  }
-}
-
-export function messages(query, page, kinds, { reload, show }) {
+export function messages(query, kinds, show) {
+  if (visit.address !== location.hash) visit = { address: location.hash, selected: new Set(), busy: "" };
+  const { selected, busy } = visit;
   const filter = filterOf(query);
-  const found = page?.messages ?? [];
-  const picked = found.filter((message) => selected.has(idOf(message)));
+  // The rows must not move while the user selects them.
+  const { value: page, error } = polled(["messages", String(query)], (signal) => list(filter, query.get("after") ?? "", shown, signal),
+    show, { every: selected.size > 0 ? Infinity : undefined });
+  const found = steady("stuck", page?.messages ?? [], idOf);
+  const changeable = found.filter(mayChange);
+  const picked = changeable.filter((message) => selected.has(idOf(message)));
   const button = (title, action, find, enabled, scope) =>
-    h("button", { type: "button", disabled: !enabled || busy !== "", onclick: () => change(action, find, scope, show) }, title);
-  const all = async () => (await list(filter, "", Infinity)).messages;
+    h("button", { type: "button", disabled: !enabled || busy !== "", onclick: () => repair(action, find, scope, show) }, title);
+  const all = async () => (await list(filter, "", Infinity)).messages.filter(mayChange);
   const top = heading("Stuck messages", { note: "Messages that have failed at least three times, or whose sender has no handler for their refusal." });
-  if (page?.messages?.length === 0 && query.size === 0) {
-    return [top, h("section", {}, empty("No messages are stuck", h("button", { type: "button", onclick: reload }, "Check again")))];
-  }
+  if (page?.messages.length === 0 && query.size === 0) return [top, h("section", {}, empty("No messages are stuck", "This page keeps checking."))];
+  const summary = `${plural(found.length, "message")} on this page${changeable.length > 0 ? `, ${picked.length} selected` : ""}.`;
   return [top, h("section", {},
-    filterForm(filter, kinds, reload),
-    h("p", { role: "status", class: page?.error ? "bad" : undefined }, busy || (!page ? "Searching …" : page.error ? name(page.error) :
-      found.length ? `${plural(found.length, "message")} on this page, ${picked.length} selected.` : "No stuck messages match.")),
-    found.length > 0 && [
-      h("p", { class: "toggles" },
-        h("button", { type: "button", onclick: () => {
-          found.forEach((message) => (picked.length ? selected.delete(idOf(message)) : selected.add(idOf(message))));
-          show();
-        } }, picked.length ? "Select none" : "Select this page"),
-        button("Retry selected", "Retry", () => picked, picked.length > 0), button("Drop selected", "Drop", () => picked, picked.length > 0),
-        h("span", { class: "gap" }), button("Retry all that match", "Retry", all, true, scopeOf(filter)), button("Drop all that match", "Drop", all, true, scopeOf(filter))),
-      table("stuck", "A refused message waits at its sender, and a failing message waits at its recipient.",
-        ["Select", "Waits at", "Status", "Message", "Request", "Error", "Sent"], found.map((message) => row(message, kinds, show))),
-    ],
+    filterForm(filter, kinds),
+    error ? unavailable(error) : h("p", { role: "status" }, busy || (!page ? "Searching …" : found.length ? summary : "No stuck messages match.")),
+    isDenied(error) && h("p", {}, "If you may read only some keys, choose their kind, and enter their beginning."),
+    changeable.length > 0 && h("p", { id: "repairs", class: "toggles" },
+      h("button", { type: "button", onclick: () => {
+        selected.clear();
+        if (picked.length === 0) changeable.forEach((message) => selected.add(idOf(message)));
+        show();
+      } }, picked.length ? "Select none" : "Select this page"),
+      button("Retry selected", "Retry", () => picked, picked.length > 0), button("Drop selected", "Drop", () => picked, picked.length > 0),
+      h("span", { class: "gap" }), button("Retry all that match", "Retry", all, true, scopeOf(filter)), button("Drop all that match", "Drop", all, true, scopeOf(filter))),
+    found.length > 0 && table("stuck", "A refused message waits at its sender, and a failing message waits at its recipient.",
+      ["Select", "Waits at", "Status", "Message", "Error"], found.map((message) => row(message, kinds, show))),
     pager(page?.next && link({ ...filter, after: page.next }), query.get("after") && link(filter)))];
 }
 
 // filterForm returns the form of the filters. Its key makes the form show a filter that was set by a link.
-function filterForm(filter, kinds, reload) {
+function filterForm(filter, kinds) {
   const text = (label, field) => h("label", {}, label, h("input", { name: field, value: filter[field], size: 12, autocapitalize: "off", spellcheck: "false", dir: "auto" }));
   const choice = (label, field, values) => h("label", {}, label, h("select", { name: field },
     [...new Set(["", ...values, filter[field] ?? ""])].map((value) => h("option", { value, selected: value === (filter[field] ?? "") }, value || "any"))));
-  return h("form", { "data-key": link(filter), onsubmit: submitted((form) => {
-    if (location.hash === link(filterOf(form))) reload();
+  return h("form", { id: "filters", "data-key": link(filter), onsubmit: submitted((form) => {
+    if (location.hash === link(filterOf(form))) expire();
     else location.hash = link(filterOf(form));
   }) },
     choice("Kind", "kind", kinds.map((kind) => kind.name)), text("Key prefix", "prefix"), choice("Status", "status", ["refused", "failed"]),
@@ -95,15 +90,19 @@ function row(message, kinds, show) {
   const other = from === to ? [] : from === `${ref.kind}/${ref.key}` ? ["to ", name(to)] : ["from ", name(from)];
   const type = typeOf(kindNamed(kinds, ref.kind));
   const isWrapped = isInternal(method) || (task && type !== "grain"); // around the program's request
+  const { selected } = visit;
   return [
-    h("input", { type: "checkbox", "aria-label": `Select message ${ref.id}`, checked: selected.has(idOf(message)), oninput: () => {
+    mayChange(message) && h("input", { type: "checkbox", "aria-label": `Select message ${ref.id}`, checked: selected.has(idOf(message)), oninput: () => {
       if (!selected.delete(idOf(message))) selected.add(idOf(message));
       show();
     } }),
     [keyLink(ref.kind, ref.key), h("small", {}, name(ref.kind))],
-    status === "failed" ? badge("warn", `failed ${plural(failures, "time")}`) : badge("bad", status),
-    [name(methodTitle(method, task && type)), task ? " (task)" : schedule && [" (", name(schedule), ")"], h("small", {}, other)],
-    h("span", { class: "short" }, cell(masked(isWrapped ? parse(request)?.Request : parse(request)))), name(causeOf(error)), moment(sentAtMs),
+    [status === "failed" ? badge("warn", `failed ${plural(failures, "time")}`) : badge("bad", status), h("small", {}, "sent ", moment(sentAtMs))],
+    [
+      name(methodTitle(method, task && type)), task ? " (task)" : schedule && [" (", name(schedule), ")"], " ", h("span", { class: "tag" }, other),
+      h("small", { class: "short" }, cell(masked(isWrapped ? parse(request)?.Request : parse(request)))),
+    ],
+    name(causeOf(error)),
   ];
 }
 
@@ -125,23 +124,27 @@ function approved(action, messages, scope) {
     action, n > 1 ? [{ label: `Type ${n} to confirm `, pattern: String(n), inputmode: "numeric", autocomplete: "off" }] : []);
 }
 
-// change retries or drops the messages that find returns. Only messages that the user has approved are changed, even
+// repair retries or drops the messages that find returns. Only messages that the user has approved are changed, even
 // if more messages have become stuck since.
-async function change(action, find, scope, show) {
-  const address = location.hash;
+async function repair(action, find, scope, show) {
+  const own = visit;
   const report = (text) => {
-    busy = text;
+    own.busy = text;
     show();
+  };
+  const finish = () => {
+    own.selected.clear();
+    report("");
   };
   report("Counting …");
   const found = await Promise.resolve(find()).then((messages) => ({ messages }), (error) => ({ error }));
   report("");
-  if (location.hash !== address) return;
+  if (location.hash !== own.address) return;
   const { messages = [], error } = found;
   await act({
-    title: `${action} of ${plural(messages.length, "message")}`, of: address,
+    title: `${action} of ${plural(messages.length, "message")}`, of: scope ? own.address : messages.map(idOf), starts: action === "Retry",
     confirm: () => messages.length === 0 || approved(action, messages, scope),
-    run: () => (error ? Promise.reject(new Error(error.message)) : apply(action, messages, report).finally(() => report(""))),
+    run: () => (error ? Promise.reject(new Error(error.message)) : apply(action, messages, report).finally(finish)),
   });
 }
 
@@ -158,7 +161,7 @@ async function apply(action, messages, report) {
     const ready = refs.filter((ref) => !failed.has(grainOf(ref)));
     sum.failures.push(...refs.filter((ref) => failed.has(grainOf(ref))).map((ref) => ({ ref })));
     if (!ready.length) continue;
-    const { results } = await call(`MessageService/${action}`, { messages: ready }).catch((error) => {
+    const { results } = await change(`MessageService/${action}`, { messages: ready }).catch((error) => {
       error.message = `${summary()} ${error.message}`;
       throw error;
     });

@@ -1,8 +1,9 @@
 // The view of the nodes: which shards each one owns, and which shards are moving and why.
 import { act } from "./actions.js";
-import { call } from "./api.js";
+import { change } from "./api.js";
 import { ask, h, noCard, numeric, steady, table } from "./dom.js";
-import { bytes, count, moment, name, plural, took } from "./format.js";
+import { oneLine } from "./fields.js";
+import { bytes, count, moment, name, plural, sentence, took } from "./format.js";
 import { badge, heading } from "./parts.js";
 
 const used = new Map(); // each node's CPU seconds at the previous refresh
@@ -21,6 +22,8 @@ export function nodes({ status, nodes: activities, asked }, show) {
   const many = status.nodes.length > shown;
   const listed = !many ? status.nodes :
     status.nodes.filter(({ node }) => node.includes(sought.node)).sort((a, b) => (a.state === "ready") - (b.state === "ready")).slice(0, shown);
+  const ordered = steady("nodes", listed, ({ node }) => node);
+  const isWhole = status.nodes.every(({ state }) => state !== "unreachable");
   const doing = new Map(activities.map((activity) => [activity.node, activity]));
   const processors = processorUse(status.nodes, asked);
   const inFlight = activities.reduce((sum, { messages }) => sum + Number(messages), 0);
@@ -31,16 +34,15 @@ export function nodes({ status, nodes: activities, asked }, show) {
     ] }),
     h("section", {},
       many && field(`Showing ${listed.length} of ${plural(status.nodes.length, "node")}, starting with those that are not ready. Filter by name `, "node", show),
-      table("nodes", "",
-        ["Node", "State", "Release", ...numeric("Shards", "Operations/s", "p99", "CPU use", "Memory", "Free disk", "Grains in memory", "Actions")],
-        steady("nodes", listed, ({ node }) => node).map((node) => {
+      table("nodes", "", ["Node", "State", ...numeric("Shards"), "Stopping", ...numeric("Actions")],
+        ordered.map((node) => [page(doing.get(node.node)), state(node), count(node.shards), verdict(node, isWhole), Boolean(status.cluster) && actions(node)]))),
+    h("section", {}, h("h2", {}, "Load"),
+      table("load", "", ["Node", "Release", ...numeric("Operations/s", "p99", "CPU use", "Memory", "Free disk", "Grains in memory")],
+        ordered.filter((node) => node.state !== "unreachable").map((node) => {
           const activity = doing.get(node.node);
-          if (node.state === "unreachable") return [page(activity), state(node), "", count(node.shards)];
           return [
-            page(activity), state(node), node.release && name(node.release),
-            count(node.shards), count(activity.operations), took(activity.slowest), processors.get(node.node) ?? "–", bytes(node.memoryBytes),
-            node.diskFreeBytes === undefined ? "–" : bytes(node.diskFreeBytes), count(activity.grains),
-            status.cluster && actions(node),
+            name(node.node), node.release && oneLine(name(node.release), node.release), count(activity.operations), took(activity.slowest),
+            processors.get(node.node) ?? "–", bytes(node.memoryBytes), node.diskFreeBytes === undefined ? "–" : bytes(node.diskFreeBytes), count(activity.grains),
           ];
         }))),
     moves(status.nodes),
@@ -53,7 +55,18 @@ const replicas = { votes: "voter", copy: "non-voting replica", behind: "replica 
 
 const tones = { ready: "good", unreachable: "bad" };
 
-const state = (node) => [badge(tones[node.state] ?? "warn", node.state), replicas[node.replica] && h("small", {}, replicas[node.replica])];
+export const isDrained = ({ state, shards }) => state === "draining" && !shards;
+
+const state = (node) => [
+  badge(tones[node.state] ?? "warn", isDrained(node) ? "drained" : node.state), replicas[node.replica] && h("small", {}, replicas[node.replica]),
+];
+
+// verdict shows whether a node may be stopped. It is no warning that a healthy cluster needs its ready nodes.
+function verdict({ state, stop }, isWhole) {
+  if (!stop || state === "unreachable") return false;
+  const tone = stop.safe ? "good" : stop.temporary ? "warn" : state !== "draining" && isWhole ? "dim" : "bad";
+  return [badge(tone, stop.safe ? "Can be stopped" : stop.temporary ? "Do not stop yet" : "Do not stop"), h("small", {}, name(sentence(stop.reason)))];
+}
 
 // page links to the node's own console, which is useful if this node stops responding.
 const page = ({ node, http }) => (!http || /^(0\.0\.0\.0|\[::\])?:/.test(http) ? name(node) : h("a", { href: `${location.protocol}//${http}/console/` }, name(node)));
@@ -73,23 +86,26 @@ function processorUse(nodes, now) {
   return shares;
 }
 
-const stateChanges = {
-  draining: ["Drain", "The node hands its shards to the other nodes, and accepts none until it restarts or is uncordoned. Calls are still served."],
-  cordoned: ["Cordon", "The node keeps its shards but accepts no new ones, even after a restart."],
-  ready: ["Uncordon", "The node accepts its share of the shards again."],
+// Each order has the state that it asks for, its explanation, and its result.
+const orders = {
+  Drain: ["draining", "The node hands its shards to the other nodes, and accepts none until it restarts or you end the drain. Calls are still served. " +
+    "Stop the node only when this page says that it can be stopped.", "The drain was started."],
+  Cordon: ["cordoned", "The node keeps its shards but accepts no new ones, even after a restart.", "The node was cordoned."],
+  Uncordon: ["ready", "The node accepts its share of the shards again.", "The node was uncordoned."],
+  "End the drain": ["ready", "The node accepts its share of the shards again, even if it was cordoned before.", "The drain was ended."],
 };
 
-function actions({ node, state }) {
-  const choices = state === "ready" ? ["draining", "cordoned"] : state === "unreachable" || state === "joining" ? [] : ["ready"];
-  return choices.map((choice) => {
-    const [title, explanation] = stateChanges[choice];
-    return h("button", { type: "button", "aria-label": `${title} ${node}`, onclick: () => act({
-      title: `${title} ${node}`,
-      confirm: () => ask(`${title} ${node}?`, explanation, title),
-      run: () => call("ClusterService/SetNodeState", { node, state: choice }).then(() => `${node} is ${choice}`),
-    }) }, title);
-  });
-}
+const ordersIn = { ready: ["Drain", "Cordon"], cordoned: ["Drain", "Uncordon"], draining: ["End the drain"] };
+
+const actions = ({ node, state }) => ordersIn[state]?.map((order) => {
+  const [wanted, explanation, done] = orders[order];
+  const title = `${order} ${state === "draining" ? "of " : ""}${node}`;
+  return h("button", { type: "button", "aria-label": title, onclick: () => act({
+    title, starts: wanted === "draining",
+    confirm: () => ask([name(title), "?"], explanation, order),
+    run: () => change("ClusterService/SetNodeState", { node, state: wanted }).then(() => done),
+  }) }, order);
+});
 
 function moves(nodes) {
   const list = nodes.flatMap(({ node, state, moves }) => moves.map((move) => ({ ...move, from: node, why: state === "draining" ? "drain" : "balance", setback: move.why })));

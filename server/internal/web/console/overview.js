@@ -1,9 +1,10 @@
 // The overview: the cluster's problems with their remedies, its load, and the application's kinds, runs and queues.
 import { failuresOf } from "./charts.js";
 import { h, noCard, numeric, steady, table } from "./dom.js";
-import { count, keyLink, lasted, moment, name, plural, seconds, took } from "./format.js";
+import { count, keyLink, lasted, moment, name, plural, seconds, sentence, took } from "./format.js";
 import { kindsCard } from "./kinds.js";
-import { causeOf, translated } from "./library.js";
+import { causeOf, kindNamed, translated, typeOf } from "./library.js";
+import { isDrained } from "./nodes.js";
 import { badge, cardTitle, empty, heading, meter } from "./parts.js";
 import { queuesCard } from "./queues.js";
 import { workflowsCard } from "./workflows.js";
@@ -15,7 +16,7 @@ export function overview({ findings, status, nodes, methods = [], hot, written, 
   const kinds = declared ?? [];
   const hadCalls = total(nodes, "operations") > 0 || points.some((point) => Number(point.operations) + failuresOf(point) > 0);
   return [
-    heading("Overview", { status: h("div", { role: "status" }, health(findings)), note: [summary(status), " ", backups(status.nodes)] }),
+    heading("Overview", { status: h("div", { role: "status" }, health(findings, status)), note: [summary(status), " ", backups(status.nodes)] }),
     findings.length === 0 ? noCard() : h("ul", { class: "findings" }, findings.map((one) => finding(one, kinds, Boolean(status.cluster)))),
     hadCalls ? charts(points, nodes) : declared?.length === 0 && findings.length === 0 ? firstSteps() : noCard(),
     h("div", { class: "halves" }, kindsCard(methods, kinds, nodes), h("div", { class: "stack" }, workflowsCard(kinds, show), queuesCard(kinds, show))),
@@ -26,8 +27,9 @@ export function overview({ findings, status, nodes, methods = [], hot, written, 
   ];
 }
 
-function health(findings) {
-  if (!findings.length) return badge("good", "All is well");
+function health(findings, { nodes }) {
+  const draining = nodes.filter(({ state }) => state === "draining").length;
+  if (!findings.length) return draining ? badge("warn", `Serving, with ${plural(draining, "node")} out of service`) : badge("good", "All is well");
   const urgent = findings.filter((finding) => finding.urgent).length;
   return urgent ? badge("bad", plural(urgent, "urgent problem")) : badge("warn", `Serving, with ${plural(findings.length, "warning")}`);
 }
@@ -41,8 +43,10 @@ const messagesView = ["#/messages", "Open the stuck messages"];
 const kindsView = ["#/kinds", "Open the kinds"];
 const views = { QuernMessagesKept: messagesView, QuernMethodFails: kindsView, QuernHandlerSlow: kindsView, QuernCallsFail: kindsView };
 
-function link({ alert, kind, key }) {
-  if (key) return h("a", { href: `#/key?${new URLSearchParams({ kind, key })}` }, "Open ", name(key));
+const subjects = { workflow: "run", queue: "queue", grain: "grain" };
+
+function link({ alert, kind, key }, declared) {
+  if (key) return h("a", { href: `#/key?${new URLSearchParams({ kind, key })}` }, `Open the ${subjects[typeOf(kindNamed(declared, kind))]} `, name(key));
   const [href, text] = views[alert] ?? ["#/nodes", "Open the nodes"];
   return h("a", { href }, text);
 }
@@ -51,17 +55,19 @@ function link({ alert, kind, key }) {
 function finding({ urgent, nodes, what, remedy, ...subject }, declared, inCluster) {
   const about = nodes.slice(0, 3).map((node, i) => [i ? ", " : "", name(node)]);
   if (nodes.length > 3) about.push(` and ${nodes.length - 3} more`);
-  const text = subject.key ? what.replace(/; [a-z ]+ of this kind: at least 1$/, "") : translated(what, declared);
-  const title = [inCluster && nodes.length > 0 && [about, ": "], name(text)];
+  const text = subject.key ? what : translated(what, declared);
+  const title = inCluster && nodes.length > 0 ? [name(sentence(text)), " ", h("span", { class: "dim" }, nodes.length > 1 ? "Nodes " : "Node ", about)] : name(sentence(text));
   return h("li", {},
     urgent ? badge("bad", "Urgent") : badge("warn", "Warning"),
     urgent ? h("div", {}, h("strong", {}, title), h("p", {}, remedy)) : h("details", {}, h("summary", {}, title), h("p", {}, remedy)),
-    link(subject));
+    link(subject, declared));
 }
 
 function summary(status) {
-  const up = status.nodes.filter((node) => node.state !== "unreachable").length;
-  return `${plural(up, "node")} ${up === 1 ? "serves" : "serve"} ${status.shardsOwned} of ${plural(status.shardsTotal, "shard")}.`;
+  const drained = status.nodes.filter(isDrained).length;
+  const up = status.nodes.filter((node) => node.state !== "unreachable").length - drained;
+  return `${plural(up, "node")} ${up === 1 ? "serves" : "serve"} ${status.shardsOwned} of ${plural(status.shardsTotal, "shard")}.` +
+    (drained ? ` ${plural(drained, "node is", "nodes are")} drained.` : "");
 }
 
 // backups describes the newest backup that any node knows, if a node has a backup target.
@@ -84,7 +90,7 @@ function charts(points, nodes) {
   const last = points.at(-1);
   return h("div", { class: "cards charts" },
     chart("rate", "Operations", count(Math.round(total(nodes, "operations"))), "per second"),
-    chart("failures", "Failed calls", count(points.reduce((sum, point) => sum + failuresOf(point), 0)), "in the last hour"),
+    chart("failures", "Failed calls", count(points.reduce((sum, point) => sum + failuresOf(point), 0)), "from clients, in the last hour"),
     chart("time", "Latency", took(last?.slowest), last?.slowest ? `p99 (median ${took(last.median)})` : "no recent sample"));
 }
 

@@ -1,7 +1,8 @@
 // The elements that the views share.
-import { answered, isDenied } from "./api.js";
+import { askForToken, isRestricted } from "./access.js";
+import { isDenied, signedIn } from "./api.js";
 import { h, submitted } from "./dom.js";
-import { count, name } from "./format.js";
+import { count, errorText, name } from "./format.js";
 
 // heading returns the top of a view. trail has the links to the views above it.
 export const heading = (title, { trail = [], status, note, actions } = {}) =>
@@ -37,17 +38,21 @@ export const pager = (next, first) => Boolean(next || first) &&
 
 // prefixForm returns a form that leads to the address that hashOf returns for a prefix.
 export const prefixForm = (prefix, hashOf) =>
-  h("form", { "data-key": hashOf(prefix), onsubmit: submitted((form) => (location.hash = hashOf(form.get("prefix")))) },
+  h("form", { "data-key": hashOf(prefix), onsubmit: submitted((form) => (location.hash = hashOf(form.get("prefix").trim()))) },
     h("input", {
       name: "prefix", value: prefix, placeholder: "Key starts with", "aria-label": "Key starts with",
       autocomplete: "off", autocapitalize: "off", spellcheck: "false", dir: "auto",
     }),
     h("button", {}, "Search"));
 
+export const signInButton = () => h("button", { type: "button", class: "strong", onclick: askForToken }, "Sign in");
+
+// noKinds explains why a view has no workflows or no queues.
+export const noKinds = (type) => (!isRestricted() ? empty(`No ${type}s`, `This node serves no ${type}.`) :
+  empty(`You may not read any ${type}`, `The node shows a ${type} only to users who have the right to read it. `, !signedIn() && signInButton()));
+
 // unavailable takes the place of data that is still loading, or whose request has failed.
 export function unavailable(error) {
   if (!error) return h("p", { class: "dim" }, "Loading …");
-  if (!answered(error)) return h("p", { class: "bad" }, `The node has not responded (${error.message}).`);
-  const lacksRight = isDenied(error) && error.message.startsWith("read ");
-  return h("p", { class: "bad" }, name(lacksRight ? `You need the right “${error.message}”.` : error.message));
+  return h("p", { class: "bad" }, name(errorText(error)), isDenied(error) && !signedIn() && [" ", signInButton()]);
 }

@@ -3,7 +3,7 @@ import { isDenied } from "./api.js";
 import { h, noCard, numeric, table } from "./dom.js";
 import { hashOf, keyLink, lasted, name } from "./format.js";
 import { namesOfType } from "./library.js";
-import { amount, badge, cardTitle, empty, heading, pager, prefixForm, unavailable } from "./parts.js";
+import { amount, badge, cardTitle, heading, noKinds, pager, prefixForm, unavailable } from "./parts.js";
 import { polled } from "./polled.js";
 import { statesByKey } from "./search.js";
 
@@ -71,7 +71,7 @@ export function queues(of, declared, show) {
   const filter = Object.fromEntries(["kind", "prefix", "after"].map((field) => [field, of.get(field) ?? ""]));
   if (filter.kind) return queuesOf(filter, show);
   const kinds = namesOfType(declared, "queue");
-  if (kinds.length === 0) return [heading("Queues"), h("section", {}, empty("No queues", "This node serves no queue that you may read."))];
+  if (kinds.length === 0) return [heading("Queues"), h("section", {}, noKinds("queue"))];
   return [
     heading("Queues", { note: "Each key of a kind is a queue of its own. Open one to see its jobs." }),
     kinds.map((kind) => {

@@ -1,12 +1,12 @@
 // The view of one run of a workflow.
 import { act } from "./actions.js";
-import { exact, grain } from "./api.js";
+import { exact, grain, invoke } from "./api.js";
 import { ask, h, noCard } from "./dom.js";
 import { fieldList, isScalar, source, wholeCell } from "./fields.js";
 import { count, keyLink, moment, name } from "./format.js";
 import { fault, unversioned } from "./library.js";
 import { empty, facts } from "./parts.js";
-import { pathText, timeline } from "./timeline.js";
+import { isLost, pathText, timeline } from "./timeline.js";
 import { duration, hasEnded, phaseOf } from "./workflows.js";
 
 export { phaseBadge as status } from "./workflows.js";
@@ -25,17 +25,23 @@ export async function read({ kind, key }, state) {
   return last;
 }
 
+// failedLast reports whether an operation that can be repeated has failed, and the run has begun nothing since.
+function failedLast(records) {
+  const isRepeatable = ({ Name, Type, Fault }) => Fault && !Name.startsWith("$undo/") && ["step", "call", "job", "child"].includes(Type);
+  const isFollowed = (one) => records.some(({ Type, Seq, Began }) => Type !== "unread" && Seq > one.Seq && Date.parse(Began) >= Date.parse(one.Ended));
+  return records.filter(isRepeatable).some((one) => !isFollowed(one));
+}
+
 // actions returns the buttons that apply to the run's phase.
 export function actions(run, messages) {
   const button = (method, applies, explanation, done) => h("button", { type: "button", hidden: !applies, onclick: () => act({
-    title: method, of: [run.kind, run.key],
+    title: method, of: [run.kind, run.key], starts: method === "Retry",
     confirm: () => ask([`${method} the run `, name(run.key), "?"], explanation, `${method} the run`, method === "Retry" ? [] : [{ label: "Reason ", maxlength: 200 }], "Back"),
-    run: (once, [reason]) => grain(run.kind, method, run.key, reason, once).then(() => done),
+    run: (once, [reason]) => invoke(run.kind, method, run.key, reason, once).then(() => done),
   }) }, method);
   const unfinished = phaseOf(run) && !hasEnded(run);
-  const undone = run.records.some(({ Name }) => Name.startsWith("$undo/"));
-  const isFailing = unfinished && messages.some(({ task, why }) => task && why);
-  const mayRetry = isFailing || run.phase === "blocked" || (run.phase === "failed" && !run.cancel && !undone);
+  const isFailing = unfinished && (messages?.some(({ task, why }) => task && why) || run.records.some((record) => isLost(record, messages)));
+  const mayRetry = isFailing || run.phase === "blocked" || (run.phase === "failed" && !run.cancel && !run.parent && failedLast(run.records));
   return [
     button("Retry", mayRetry, "The run repeats the operations that failed last, and continues from there.", "The run was retried."),
     button("Cancel", unfinished && !run.cancel, "The run stops waiting, and runs its undo functions. A step or a job that has begun may have to finish first, even if it keeps failing.", "The run was canceled."),

@@ -1,5 +1,5 @@
 // The requests behind a list of grains: one page, and the totals. Either can take long, so neither is polled.
-import { query } from "./api.js";
+import { call } from "./api.js";
 import { conditionOf, fieldsOf, requested } from "./conditions.js";
 import { parse } from "./fields.js";
 
@@ -53,7 +53,7 @@ export const totals = new Latest();
 async function* byKey({ after, ...request }, signal, most = shown) {
   let rows = [];
   do {
-    const { keys, next } = await query("KeyService/List", { ...request, after, values: true, limit: most - rows.length }, signal);
+    const { keys, next } = await call("KeyService/List", { ...request, after, values: true, limit: most - rows.length }, signal);
     rows = [...rows, ...keys.map(({ key, grain }) => ({ key, state: parse(grain), value: [] }))];
     after = next;
     yield { rows, next: rows.length === most ? next : "" };
@@ -73,7 +73,7 @@ async function* byIndex({ after, ...request }, signal) {
   const method = request.where.length > 0 ? "KeyService/FindWhere" : "KeyService/Find";
   let rows = [];
   for (let limit = shown; ; limit = Math.min(4 * limit, largestPage)) {
-    const { grains, next } = await query(method, { ...request, after, limit }, signal);
+    const { grains, next } = await call(method, { ...request, after, limit }, signal);
     const taken = grains.slice(0, shown - rows.length);
     rows = [...rows, ...taken.map(({ key, state, value }) => ({ key, state: parse(state), value: [parse(value)].flat() }))];
     after = taken.length < grains.length ? taken.at(-1).cursor : next;
@@ -83,9 +83,12 @@ async function* byIndex({ after, ...request }, signal) {
 }
 
 async function* count(request, signal) {
-  const groups = (await query("KeyService/Total", request, signal)).totals;
+  const groups = (await call("KeyService/Total", request, signal)).totals;
   const all = (field) => groups.reduce((total, group) => total + BigInt(group[field]), 0n);
-  yield { groups, count: all("count"), sum: all("sum") };
+  const isFloat = groups.some(({ floatSum }) => floatSum !== undefined);
+  // The node rounds each float sum once, so adding up those of the groups could give another number.
+  const [whole] = isFloat && request.by.length > 0 ? (await call("KeyService/Total", { ...request, by: [] }, signal)).totals : groups;
+  yield { groups, count: all("count"), sum: all("sum"), floatSum: whole?.floatSum };
 }
 
 // start sends the requests for an address, unless they have been sent. index is undefined if the user cannot see it.

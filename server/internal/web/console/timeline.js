@@ -1,6 +1,6 @@
 // The timeline of a run: a bar on a time axis for each operation.
 import { h, noCard, table } from "./dom.js";
-import { shorten, wholeCell } from "./fields.js";
+import { isEmpty, shorten, wholeCell } from "./fields.js";
 import { between, dateText, hashOf, keyLink, moment, name, plural } from "./format.js";
 import { causeOf, fault, unversioned } from "./library.js";
 import { cardTitle } from "./parts.js";
@@ -19,14 +19,17 @@ const units = [
 ];
 const steps = units.flatMap(([unit, ms, sizes]) => sizes.map((size) => ({ unit, size, ms: size * ms })));
 
-// axisOf returns an axis that covers the operations. If the run has been waiting for most of its time, the axis ends
-// soon after the last event, because the other bars would otherwise shrink to nothing.
+const isWait = ({ Type }) => ["sleep", "signal"].includes(Type);
+
+// axisOf returns an axis that covers the operations. If the run has only been sleeping or waiting for most of its time, the
+// axis ends earlier, because the other bars would otherwise shrink to nothing. The bars that it cuts remain the longest.
 function axisOf(operations, now) {
   const events = operations.flatMap(({ began, ended }) => [began, ended]).filter(Boolean);
   const from = Math.min(now, ...events);
   const active = Math.max(from, ...events) - from;
   const elapsed = operations.some(({ ended }) => !ended) ? Math.max(active, now - from) : active;
-  const span = Math.max(1, active > 0 ? Math.min(elapsed, 1.25 * active) : elapsed);
+  const onlyWaits = operations.every((one) => one.ended || isWait(one));
+  const span = Math.max(1, active > 0 && onlyWaits ? Math.min(elapsed, 2.1 * active) : elapsed);
   const step = steps.find(({ ms }) => span <= mostTicks * ms) ?? steps.at(-1);
   const ticks = Math.ceil(span / step.ms);
   return { from, step, ticks, length: ticks * step.ms };
@@ -69,13 +72,21 @@ function label({ Name, Type, Target = "", began, ended }) {
 
 const awaited = { step: "Running", call: "Calling", sleep: "Sleeping", signal: "Waiting", job: "Waiting for the job", child: "Waiting for the child" };
 
+// isLost reports whether a pending operation lacks its task or its timer. messages is undefined if they cannot be read.
+export function isLost({ Name, Type, Ended, Due }, messages) {
+  const needsMessage = !Ended && (["step", "call", "sleep"].includes(Type) || (Type === "signal" && Boolean(Due)));
+  return needsMessage && messages?.every(({ request, omitted }) => !omitted && (request?.Path ?? request?.Tag) !== Name);
+}
+
 // outcome says how an operation has ended, or what it waits for. messages has the tasks of steps and calls.
-function outcome({ Name, Type, Ended, Due, Result, Fault }, run, messages) {
+function outcome(operation, run, messages) {
+  const { Name, Type, Ended, Due, Result, Fault } = operation;
   if (Fault?.Refusal === "TIMED_OUT" && Type === "signal") return h("span", { class: "bad" }, "Timed out");
   if (Fault) return h("span", { class: "bad" }, fault({ ...Fault, Message: Fault.Message?.replace(Name, () => pathText(Name)) }));
-  if (Ended) return unversioned(Result) === undefined ? h("span", { class: "dim" }, "Done") : wholeCell(unversioned(Result));
-  if (hasEnded(run)) return ["sleep", "signal"].includes(Type) ? "Aborted" : "Unknown, because the run was aborted";
-  const { task, why } = messages.find(({ request }) => request?.Path === Name) ?? {};
+  if (Ended) return isEmpty(unversioned(Result) ?? null) ? h("span", { class: "dim" }, "Done") : wholeCell(unversioned(Result));
+  if (hasEnded(run)) return isWait(operation) ? "Aborted" : "Unknown, because the run was aborted";
+  if (isLost(operation, messages)) return [h("span", { class: "warn" }, "Pending, without a task or a timer"), h("small", {}, "If that lasts, retry the run.")];
+  const { task, why } = messages?.find(({ request }) => request?.Path === Name) ?? {};
   return [
     why ? h("span", { class: "warn" }, `Retrying, ${plural(task?.attempt ?? 1, "attempt")} so far`) : h("span", { class: "busy" }, awaited[Type]),
     why && h("small", {}, shorten(causeOf(why))),

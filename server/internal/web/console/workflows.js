@@ -1,10 +1,10 @@
 // The views of all workflows, and of the runs of one. The address has kind, phase or prefix, and after.
-import { exact, grain, isDenied, query } from "./api.js";
+import { call, exact, failed, grain, isDenied } from "./api.js";
 import { h, noCard, table } from "./dom.js";
 import { cell, masked, parse, shorten } from "./fields.js";
 import { between, count, hashOf, keyLink, moment, name, plural } from "./format.js";
-import { fault, namesOfType, unversioned } from "./library.js";
-import { badge, cardTitle, empty, heading, pager, prefixForm, unavailable } from "./parts.js";
+import { causeOf, fault, namesOfType, unversioned } from "./library.js";
+import { badge, cardTitle, empty, heading, noKinds, pager, prefixForm, unavailable } from "./parts.js";
 import { polled } from "./polled.js";
 import { statesByKey } from "./search.js";
 
@@ -38,7 +38,7 @@ let counting = Promise.resolve();
 
 // countsOf polls the number of runs in each phase.
 const countsOf = (kind, show) => polled(["phases", kind], async (signal) => {
-  const response = counting.then(() => query("KeyService/Total", { kind, index, by: ["Phase"] }, signal));
+  const response = counting.then(() => call("KeyService/Total", { kind, index, by: ["Phase"] }, signal));
   counting = response.catch(() => {});
   return Object.fromEntries((await response).totals.map((total) => [JSON.parse(total.value)[0], Number(total.count)]));
 }, show);
@@ -48,15 +48,17 @@ const sumOf = (counts) => phases.reduce((sum, phase) => sum + (counts[phase] ?? 
 // starts caches when each round began, which the state of a run does not say.
 const starts = new Map();
 
-async function withStart(run) {
+// withDetails adds when the round began, and the task of a step that keeps failing.
+async function withDetails(run) {
   if (!run.phase) return run;
   const id = JSON.stringify([run.kind, run.key, run.id, run.round]);
   if (!starts.has(id)) {
-    const request = await grain(run.kind, "workflow_request", run.key, run.id).catch(() => undefined); // the run may have expired
+    const request = await grain(run.kind, "workflow_request", run.key, run.id).catch(failed); // the run may have expired
     if (starts.size >= mostStarts) starts.clear();
-    if (request) starts.set(id, request.began);
+    if (!request.error) starts.set(id, request.began);
   }
-  return { ...run, began: starts.get(id) };
+  const messages = run.phase === "running" && (await grain(run.kind, "$messages", run.key).catch(failed));
+  return { ...run, began: starts.get(id), failing: messages?.find?.(({ task, why }) => task && why) };
 }
 
 // newestIn returns the runs that have entered a phase last.
@@ -64,7 +66,7 @@ async function newestIn({ kind, phase, after }, most, signal) {
   const request = { kind, index, where: [{ field: "Phase", value: phase }], backward: true };
   const runs = [];
   do {
-    const { grains, next } = await query("KeyService/FindWhere", { ...request, after, limit: most - runs.length }, signal);
+    const { grains, next } = await call("KeyService/FindWhere", { ...request, after, limit: most - runs.length }, signal);
     runs.push(...grains.map(({ key, state, cursor }) => ({ ...exact(state), kind, key, cursor, listedAs: phase })));
     after = next;
   } while (after && runs.length < most);
@@ -77,7 +79,7 @@ async function newest(sources, most, signal) {
   const page = all.sort((a, b) => b.since - a.since).slice(0, most);
   const isFirst = (run) => run === page.find(({ kind, key }) => kind === run.kind && key === run.key); // its phase may have just changed
   return {
-    runs: await Promise.all(page.filter(isFirst).map(withStart)),
+    runs: await Promise.all(page.filter(isFirst).map(withDetails)),
     cursors: all.length > most && Object.fromEntries(page.map(({ listedAs, cursor }) => [listedAs, cursor])),
   };
 }
@@ -86,7 +88,7 @@ async function newest(sources, most, signal) {
 async function readPage({ kind, phase, prefix, after }, signal) {
   if (prefix) {
     const { rows, next } = await statesByKey({ kind, prefix, after }, shown, signal);
-    return { runs: await Promise.all(rows.map(({ key, state }) => withStart({ ...state, kind, key }))), next };
+    return { runs: await Promise.all(rows.map(({ key, state }) => withDetails({ ...state, kind, key }))), next };
   }
   const from = { ...parse(after || "{}") };
   const { runs, cursors } = await newest((phase ? [phase] : phases).map((one) => ({ kind, phase: one, after: from[one] })), shown, signal);
@@ -96,20 +98,29 @@ async function readPage({ kind, phase, prefix, after }, signal) {
 function result(run) {
   if (run.problem) return h("span", { class: "short warn" }, shorten(run.problem.split("\n")[0]));
   if (run.fault) return h("span", { class: `short ${tones[run.phase]}` }, fault(run.fault));
+  if (run.failing) {
+    const { task, why } = run.failing;
+    return h("span", { class: "short warn" }, `Retrying, ${plural(task.attempt ?? 1, "attempt")} so far: `, shorten(causeOf(why)));
+  }
   const value = unversioned(hasEnded(run) ? run.result : run.progress);
   return value !== undefined && h("span", { class: hasEnded(run) ? "short" : "short dim" }, cell(masked(value)));
 }
 
-let listed = {};
+const idOf = ({ kind, key }) => JSON.stringify([kind, key]);
 
-// runTable keeps the rows of a page while the user points at a link, so that no other run takes its place.
+// places holds the kinds and keys of the rows.
+let places = {};
+
+// runTable keeps each run in its row while the user points at a link, so that no other run takes its place.
 function runTable(runs, withKinds) {
-  if (listed.hash !== location.hash || !document.querySelector("#runs a:is(:hover, :focus)")) listed = { hash: location.hash, runs };
-  return table("runs", "", ["Run", "Workflow", "Phase", "Started", { title: "Duration", number: true }, "Result or progress"],
-    listed.runs.map((run) => [
-      [keyLink(run.kind, run.key), run.round > 0 && h("small", {}, `round ${run.round + 1}`)],
-      withKinds && name(run.kind), phaseBadge(run), run.began && moment(run.began), duration(run), result(run),
-    ]));
+  const isHeld = places.hash === location.hash && document.querySelector("#runs a:is(:hover, :focus)");
+  if (!isHeld) places = { hash: location.hash, runs: runs.map(({ kind, key }) => ({ kind, key })) };
+  const row = (place) => {
+    const run = runs.find((one) => idOf(one) === idOf(place));
+    const first = [[keyLink(place.kind, place.key), run?.round > 0 && h("small", {}, `round ${run.round + 1}`)], withKinds && name(place.kind)];
+    return [...first, ...(run ? [phaseBadge(run), run.began && moment(run.began), duration(run), result(run)] : [badge("dim", "Has left this list")])];
+  };
+  return table("runs", "", ["Run", "Workflow", "Phase", "Started", { title: "Duration", number: true }, "Result or progress"], places.runs.map(row));
 }
 
 // distribution shows how many runs of a workflow are in each phase.
@@ -176,7 +187,7 @@ export function workflows(of, declared, show) {
   const filter = Object.fromEntries(["kind", "phase", "prefix", "after"].map((field) => [field, of.get(field) ?? ""]));
   if (filter.kind) return runsOf(filter, show);
   const kinds = namesOfType(declared, "workflow");
-  if (kinds.length === 0) return [heading("Workflows"), h("section", {}, empty("No workflows", "This node serves no workflow that you may read."))];
+  if (kinds.length === 0) return [heading("Workflows"), h("section", {}, noKinds("workflow"))];
   return [
     heading("Workflows", { note: "The runs that are in progress, and the ended runs that are still kept." }),
     h("div", { id: "workflows", class: "cards" }, kinds.map((kind) => h("section", {}, distribution(kind, show)))),
