@@ -375,7 +375,9 @@ func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
 		ib.movedAt = s.now()
 	}
 	ib.add(g, msg, min(msg.GetSentAtMs(), s.now()))
-	ib.failing.note(g, msg, ib.messages, s.now()) // an import can bring a failed message
+	if msg.GetFailure() != "" { // an import can bring a failed message
+		ib.failing.note(g, msg, ib.messages, s.now())
+	}
 	s.residents.charge(ib.weight() - before)
 	ml.noteBacklog(g, ib)
 	ml.addToCommit(g, ib, msg)

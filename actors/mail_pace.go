@@ -115,7 +115,9 @@ func (ml *mail) mustRest(msg *message) bool {
 	if msg.reminder || s.now() < calls.until.Load() {
 		return true
 	}
-	runtime.Gosched() // or the next call would have to wait for the scheduler's preemption
+	if !s.box.onDispatcher() { // the dispatcher yields by itself
+		runtime.Gosched() // or the next call would have to wait for the scheduler's preemption
+	}
 	return false
 }
 
