@@ -239,7 +239,7 @@ func (ml *mail) deliver(msg *message, by *call) {
 // then not be completed.
 func (ml *mail) handle(g *grain, ib *inbox, msg *message, c *call) bool {
 	s := ml.shard
-	if !c.finished && ((msg.ofFeed() && s.subscriptions.intercept(g, ib, msg)) || (ib.waits != nil && ml.followsSlowHandler(g, ib, msg))) {
+	if !c.finished && ((msg.ofFeed() && s.subscriptions.intercept(g, ib, msg)) || (ib.waits != nil && ml.followsHeldMethod(g, ib, msg))) {
 		ml.scheduleNext(g, ib, c)
 		return true
 	}

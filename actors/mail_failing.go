@@ -1,6 +1,8 @@
 package actors
 
 import (
+	"slices"
+
 	"github.com/quern-io/quern/actors/internal/isolation/crashes"
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/internal/kind"
@@ -23,6 +25,7 @@ type barredSenders struct {
 }
 
 type failingSender struct {
+	hash    messaging.Grain
 	failed  *message
 	waiting volume // includes the failed message
 }
@@ -58,7 +61,9 @@ func (f *failingSenders) forget(msg *message) {
 		from, _ := msg.orderedSender()
 		delete(f.each, from)
 		f.waiting.add(s.waiting, -1)
-		f.barred = nil
+		if f.barred != nil && slices.Contains(f.barred.all, s.hash) {
+			f.barred = nil
+		}
 	}
 }
 
@@ -78,7 +83,10 @@ func (f *failingSenders) note(g *grain, msg *message, among []*message, now int6
 	if f.each == nil {
 		f.each = make(map[keyID]*failingSender)
 	}
-	f.each[from], f.barred = &failingSender{failed: msg}, nil
+	f.each[from] = &failingSender{hash: messaging.GrainAt(kind.Address{Kind: from.kind, Key: from.key}), failed: msg}
+	if f.barred != nil && len(f.barred.all) < maxBarred {
+		f.barred = nil
+	}
 	if len(f.each) > maxBarred { // they have exceeded their limit, whatever else they have sent
 		among = []*message{msg}
 	}
@@ -107,12 +115,12 @@ func (f *failingSenders) notStuck(after int64) barredSenders {
 		return *f.barred
 	}
 	b := &barredSenders{since: messaging.Never}
-	for from, one := range f.each {
+	for _, one := range f.each {
 		if len(b.all) == maxBarred {
 			break
 		}
 		if one.failed.failedAt > after {
-			b.all = append(b.all, messaging.GrainAt(kind.Address{Kind: from.kind, Key: from.key}))
+			b.all = append(b.all, one.hash)
 			b.since = min(b.since, one.failed.failedAt)
 		}
 	}

@@ -180,12 +180,15 @@ func (ml *mail) hasEarlier(ib *inbox, msg *message) bool {
 	if msg.inSchedule() || msg.ofFeed() {
 		return false
 	}
-	kinds := &ml.shard.rt.catalog
-	for _, earlier := range ib.messages {
+	kinds, b, messages := &ml.shard.rt.catalog, msg.from(), ib.messages
+	if ib.skipped != nil && ib.own.n == 0 && b.Key != "" { // without refusals, a skipped message of that grain would have held back msg
+		messages = messages[ib.skipped.n:]
+	}
+	for _, earlier := range messages {
 		if earlier == msg {
 			break
 		}
-		a, b := earlier.from(), msg.from()
+		a := earlier.from()
 		if a.Key == b.Key && !earlier.ofFeed() && kinds.CurrentName(a.Kind) == kinds.CurrentName(b.Kind) {
 			return true
 		}

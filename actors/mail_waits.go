@@ -15,7 +15,9 @@ import (
 // messages of its sender. That inbox fills in turn, so the wait spreads back to the source of a pipeline. An inbox accepts
 // every message that has been sent, so none returns and none is overtaken. mail_backlog.go says when a grain has no room.
 //
-// A slow handler is not undone, because of its outside effects. The next message for the same method waits instead.
+// A slow handler is not undone, because of its outside effects. The next message for the same method waits instead. So does
+// the next one of a method that outruns the other shards of its node, because more than one delivery of stored messages would
+// keep all later ones from running ahead.
 //
 // Each grain with a backlog publishes the line of grains for which it waits. A grain that finds itself in its recipient's
 // line is part of a cycle, and sends anyway.
@@ -66,9 +68,11 @@ type roomWait struct {
 	// lanes has the senders whose messages wait. The messages of the schedule wait one by one.
 	lanes     []lane
 	scheduled map[*message]struct{}
-	// slowMethods has the methods whose slow handlers have sent to the recipient although it had no room.
-	slowMethods []string
-	line        messaging.Line
+	// methods has the methods whose last turns have sent although there was no room, or have used it up.
+	methods []string
+	// isLocal is set if the wait is for messages in transit within the node.
+	isLocal bool
+	line    messaging.Line
 }
 
 // holds reports whether a message that is not in the schedule waits.
@@ -110,15 +114,31 @@ func (ml *mail) mayUndo(t *Turn) bool {
 func (ml *mail) awaitRecipients(g *grain, ib *inbox, t *Turn) error {
 	to, lacksRoom := ml.awaitedRecipient(g, ib, t.Sent)
 	switch {
-	case !lacksRoom:
-		return nil
-	case ml.mayUndo(t):
+	case lacksRoom && ml.mayUndo(t):
 		return &noRoom{to}
-	}
-	if w, method := ml.waitFor(g, ib, to), ml.handling.handler(); !slices.Contains(w.slowMethods, method) {
-		w.slowMethods = append(w.slowMethods, method)
+	case lacksRoom:
+		ml.holdMethod(g, ib, to)
+	case ib.away.Messages+len(t.Sent) >= mailLimit && ml.outrunsNode(ib, t.Sent):
+		ml.holdMethod(g, ib, inTransit).isLocal = true
 	}
 	return nil
+}
+
+// holdMethod makes the next message for the running handler wait for a recipient.
+func (ml *mail) holdMethod(g *grain, ib *inbox, to kind.Address) *roomWait {
+	w, method := ml.waitFor(g, ib, to), ml.handling.handler()
+	if !slices.Contains(w.methods, method) {
+		w.methods = append(w.methods, method)
+	}
+	return w
+}
+
+// outrunsNode reports whether a turn brings its grain's messages in transit to a whole delivery, and its first one could run ahead.
+func (ml *mail) outrunsNode(ib *inbox, sent []kind.Message) bool {
+	s := ml.shard
+	ml.settle()
+	to := s.rt.shards[keyspace.Shard(sent[0].Key, uint32(len(s.rt.shards)))]
+	return ib.away.Messages+len(sent) >= mailLimit && ml.mayWait() && s.rt.runsAhead() && to != s && to.ownership.isReady()
 }
 
 // awaitedRecipient returns a recipient that has no room for the messages that g is about to send, if there is one.
@@ -164,9 +184,9 @@ func (ml *mail) transitIsFull(ib *inbox, part int) bool {
 	return isFull()
 }
 
-// followsSlowHandler makes a message wait if the last run of its handler has found no room, and reports whether it has.
-func (ml *mail) followsSlowHandler(g *grain, ib *inbox, msg *message) bool {
-	w := ib.waits.first(func(one *roomWait) bool { return slices.Contains(one.slowMethods, msg.handler()) })
+// followsHeldMethod makes a message wait if the last run of its handler has found no room, and reports whether it has.
+func (ml *mail) followsHeldMethod(g *grain, ib *inbox, msg *message) bool {
+	w := ib.waits.first(func(one *roomWait) bool { return slices.Contains(one.methods, msg.handler()) })
 	if w != nil {
 		ml.await(g, ib, msg, w.to)
 	}
@@ -227,7 +247,8 @@ func (ml *mail) hasRoom(g *grain, ib *inbox, w *roomWait) bool {
 	own := g.storedAddress()
 	switch w.to {
 	case inTransit:
-		return !ml.transitIsFull(ib, 2) && !ml.outboxIsFull()
+		ml.settle()
+		return !ml.transitIsFull(ib, 2) && !ml.outboxIsFull() && (!w.isLocal || ib.away.Messages < mailLimit/2)
 	case own:
 		return !ib.own.reachesMailLimit(nil)
 	}
