@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -25,6 +26,10 @@ type countedResponse struct {
 
 // serveCounted serves a request whose replies count against the memory.
 func serveCounted(w http.ResponseWriter, r *http.Request, memory *listen.Memory, next http.Handler) {
+	if strings.HasPrefix(r.URL.Path, "/quern.v1.CounterService/") { // the memory of the request covers its reply
+		next.ServeHTTP(w, r)
+		return
+	}
 	response := &countedResponse{ResponseWriter: w}
 	response.outflow = memory.NewOutflow(response)
 	defer response.finish()
