@@ -285,6 +285,15 @@ func (gt *gate) reset(err error) {
 // full.
 func (gt *gate) stalls() bool { return gt.inFlight && gt.full() && !gt.shard.ownership.turnless() }
 
+// stalledCalls yields the calls that wait for room in a commit.
+func (gt *gate) stalledCalls(yield func(*call) bool) { gt.stalled.all(yield) }
+
+// anyStalled reports whether there are such calls.
+func (gt *gate) anyStalled() bool { return gt.stalled.len() > 0 }
+
+// commitCounts returns how many commits have begun, and how many have ended.
+func (gt *gate) commitCounts() (begun, ended uint64) { return gt.begun, gt.commits }
+
 // unstall resumes the stalled calls if the next commit has room again and is not in a closed joint.
 func (gt *gate) unstall() {
 	if gt.stalled.len() > 0 && !gt.full() && !gt.inClosedJoint() {

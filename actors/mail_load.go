@@ -161,7 +161,7 @@ func (r shardReader) surveyInboxes(ctx context.Context, items []wanted) {
 	var probes []storage.Probe
 	var of []*wanted
 	for i := range items {
-		if w := &items[i]; w.inbox && w.page.from == 0 {
+		if w := &items[i]; w.inbox && w.page.from == 0 && !w.postponed {
 			at := w.grain.address()
 			prefix := record.AppendMailPrefix(nil, at.kind, at.key)
 			probes = append(probes, storage.Probe{Shard: r.shard, From: prefix, To: record.PrefixEnd(prefix), Limit: surveyedMessages + 1, Values: true})

@@ -161,6 +161,8 @@ func (ml *mail) publishOutbox() {
 type deliveryTurn struct {
 	deliveries []*delivery
 	loads      uint8 // the number of loads of subscribers for which the turn has waited
+	// lastLoad is the number of grains that had been requested at the latest of those waits.
+	lastLoad uint64
 }
 
 // needs must not include needsRepeat, because a turn uses up its deliveries.
@@ -195,6 +197,10 @@ func (ml *mail) acceptDelivery(c *call) bool {
 	}
 	if s.residents.overfull() {
 		s.refuse(c, errMemoryFull)
+		return false
+	}
+	if s.residents.backedUp() {
+		s.subscriptions.awaitLoad(c)
 		return false
 	}
 	return true

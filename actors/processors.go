@@ -115,4 +115,18 @@ func (h processorHost) reset() {
 }
 
 // Queued implements timers.Shard.
-func (h timerHost) Queued() int { return h.processors.Timers() }
+func (h timerHost) Queued() int {
+	n := h.processors.Timers()
+	count := func(c *call) bool {
+		switch c.work.(type) {
+		case *inboxTimer, *dueTimer:
+			n++
+		}
+		return true
+	}
+	for c := h.owner.box.ready.first; c != nil; c = c.next {
+		count(c)
+	}
+	h.gate.stalledCalls(count)
+	return n
+}

@@ -28,8 +28,6 @@ import (
 type residents struct {
 	part
 	load loadQueue
-	// endedLoads counts the loads that have ended.
-	endedLoads uint64
 	// deleted holds the grains that were deleted recently. deletedAt is the time for evictDeleted, or 0.
 	deleted   map[*grain]struct{}
 	deletedAt atomic.Int64
@@ -126,6 +124,7 @@ func (r *residents) reset() {
 	}
 	r.ring, r.bytes.total = nil, 0
 	r.deleted, r.written = nil, nil
+	r.load.last = nil
 	r.publishBytes(0)
 	s.counts.resident.Store(0)
 }
@@ -151,24 +150,6 @@ func (r *residents) all(yield func(*grain) bool) {
 		}
 	}
 }
-
-// busy reports whether a load is in progress.
-func (r *residents) busy() bool { return r.load.inProgress }
-
-// loads returns the number of loads that have ended, and that number plus the loads that have been requested.
-func (r *residents) loads() (ended, requested uint64) {
-	requested = r.endedLoads
-	if r.load.inProgress {
-		requested++
-	}
-	if r.load.next != nil {
-		requested++
-	}
-	return r.endedLoads, requested
-}
-
-// awaitsLoad reports whether a load is in progress or has been requested.
-func (r *residents) awaitsLoad() bool { return r.load.inProgress || r.load.next != nil }
 
 // charge accounts for a change in the weight of a resident grain. delta may be negative.
 func (r *residents) charge(delta int) { r.weight += delta }
@@ -380,17 +361,11 @@ func (r *residents) encode(f *commit.Buffer, g *grain, header *record.StateHeade
 	return nil
 }
 
-// loadQueue batches the reads of a shard. Only one read is in progress at a time, and all grains
-// that are requested in the meantime go into the next read.
-type loadQueue struct {
-	next       *loadList // nil if nothing has been requested
-	inProgress bool
-}
-
 // loadList holds the grains and the kept results that one load reads.
 type loadList struct {
 	wanted    []wanted
 	lookups   []lookup
+	room      int            // the size of the states beyond which the loader postpones grains
 	lookupErr error          // set by the loader
 	markers   *indexing.Load // usually nil
 	blocks    *blocks.Load   // usually nil
@@ -407,10 +382,11 @@ func (r *residents) want(g *grain, guards, mail bool) {
 		page = r.shard.mail.nextPage(g)
 	}
 	l := r.nextLoad()
-	l.wanted = append(l.wanted, wanted{
+	r.load.requested++
+	l.wanted = append(l.wanted, wanted{loadRequest: loadRequest{
 		grain: g, lacksState: g.is(loading), guards: guards, inbox: mail, page: page,
 		mayHavePendingPurge: g.kind.detaches && r.shard.rt.Repeats.Possible(),
-	})
+	}})
 }
 
 // wantResult queues the read of a kept result.
@@ -444,28 +420,6 @@ func (r *residents) needsLoad(g *grain, guards, mail bool) bool {
 	return true
 }
 
-// startLoad passes the wanted grains to the loader, unless a load is in progress or would miss
-// messages.
-func (r *residents) startLoad() {
-	if r.load.inProgress || r.load.next == nil || r.shard.mail.delaysLoads() {
-		return
-	}
-	s, l := r.shard, r.load.next
-	r.load = loadQueue{inProgress: true}
-	s.loadBegins(l)
-	s.activation.readStore(func(ctx context.Context) func() {
-		s.reader().readLoad(ctx, l)
-		return func() {
-			r.loaded(l.wanted)
-			s.loadEnded(l)
-			clear(l.wanted)
-			clear(l.lookups)
-			l.wanted, l.lookups = l.wanted[:0], l.lookups[:0]
-			s.rt.pools.loads.Put(l)
-		}
-	})
-}
-
 // undecodable returns the error for a grain whose record cannot be decoded. Retrying does not help
 // until the record is repaired. If the kind returned a failure of its own, that failure is passed
 // on with the grain's name added.
@@ -493,24 +447,6 @@ func (r shardReader) scanRecords(ctx context.Context, from, to []byte, yield fun
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	return r.store.Scan(ctx, r.shard, from, to, yield)
-}
-
-// loaded installs the records that were read, and resumes the calls that waited for those records.
-func (r *residents) loaded(items []wanted) {
-	r.load.inProgress = false
-	r.endedLoads++
-	for i := range items {
-		w := &items[i]
-		if w.grain.is(dropped) {
-			continue
-		}
-		if err := r.shard.installGrain(w); err != nil {
-			r.failLoad(w.grain, err)
-			continue
-		}
-		r.measure(w.grain)
-		r.resumeLoaded(w.grain)
-	}
 }
 
 // resumeLoaded resumes the calls that waited for the grain to be loaded.

@@ -74,6 +74,10 @@ func (st *stalledFeeds) mayRun(msg *message) bool {
 // the call continues even if a load fails.
 func (sb *subscriptions) awaitSubscribers(c *call, t *deliveryTurn) bool {
 	s := sb.shard
+	if ended, requested := s.residents.loads(); ended < min(requested, t.lastLoad) { // the subscribers take several loads
+		sb.awaitLoad(c)
+		return true
+	}
 	if t.loads == subscriberLoads {
 		return false
 	}
@@ -87,7 +91,8 @@ func (sb *subscriptions) awaitSubscribers(c *call, t *deliveryTurn) bool {
 	}
 	if waits {
 		t.loads++
-		sb.loading.add(&s.waiting, c)
+		_, t.lastLoad = s.residents.loads()
+		sb.awaitLoad(c)
 	}
 	return waits
 }
@@ -112,6 +117,9 @@ func (sb *subscriptions) loadSubscribers(envelope *message) (loading bool) {
 func (sb *subscriptions) owns(key string) bool {
 	return keyspace.Shard(key, uint32(len(sb.shard.rt.shards))) == sb.shard.id
 }
+
+// awaitLoad queues the call of a delivery until the shard's next load has ended.
+func (sb *subscriptions) awaitLoad(c *call) { sb.loading.add(&sb.shard.waiting, c) }
 
 // loaded resumes the deliveries that have waited for a load.
 func (sb *subscriptions) loaded() { sb.loading.resume() }

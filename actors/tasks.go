@@ -43,8 +43,13 @@ type tasks struct {
 	// commit in flight.
 	// Invariant: committing is empty unless a commit is in flight.
 	changed, committing []taskTransition
-	queue               taskQueue
-	proof               queueProof
+	// loading is the number of attempts in the stage attemptLoading.
+	loading int
+	// pinned has the sizes of the large grains that attempts keep in memory, and pinnedBytes is their sum.
+	pinned      map[*inbox]int64
+	pinnedBytes int64
+	queue       taskQueue
+	proof       queueProof
 	// next is a lower bound of the time at which tasks.sweep has work to do, by the shard's clock,
 	// or 0 if it has none. awaited is set while RunUntilIdle waits for an attempt. The sweeper reads both
 	// fields.
@@ -187,9 +192,12 @@ func (ts *tasks) forget(a *taskAttempt) {
 	delete(ts.attempts, a.run.Ticket)
 	ts.count.Add(-1)
 	a.mark.End()
-	if a.inbox != nil {
-		a.inbox.attempts--
+	if a.stage == attemptLoading {
+		ts.loading--
+	} else {
+		ts.unpin(a.inbox)
 	}
+	ts.shard.needsFlush = true // a subqueue may be waiting for room
 	if a.stage == attemptRunning {
 		a.context.EndWith(errTaskCanceled) // has no effect after tasks.interrupt
 		time.AfterFunc(slowGrace, a.abandon)
@@ -261,6 +269,46 @@ func (r *Runtime) stopsTasks() bool {
 func (ts *tasks) mayStart() bool {
 	s := ts.shard
 	return s.ownership.is(serving) && !s.rt.stopsTasks() && !s.mail.suspended() && !ts.grace.Active()
+}
+
+// pinnedFrom is the size of the grains whose attempts are limited by memory. The number of slots limits the others.
+const pinnedFrom = 2 << 10
+
+// pin keeps a grain in memory for an attempt.
+func (ts *tasks) pin(g *grain) {
+	ib := g.inbox()
+	ib.attempts++
+	size := int64(g.bytes())
+	if size < pinnedFrom {
+		return
+	}
+	if ts.pinned == nil {
+		ts.pinned = make(map[*inbox]int64)
+	}
+	ts.pinnedBytes += size - ts.pinned[ib]
+	ts.pinned[ib] = size
+}
+
+func (ts *tasks) unpin(ib *inbox) {
+	ib.attempts--
+	if ib.attempts == 0 {
+		ts.pinnedBytes -= ts.pinned[ib]
+		delete(ts.pinned, ib)
+	}
+}
+
+// hasRoom reports whether the shard has memory for the grain of another attempt. Each task may have one attempt in any
+// case, because the attempts of another task may be waiting for it.
+func (ts *tasks) hasRoom(slotQueue *taskpool.SlotQueue) bool {
+	if excess, _ := ts.shard.rt.budget.Excess(ts.pinnedBytes); excess <= 0 {
+		return true
+	}
+	for _, a := range ts.attempts {
+		if a.slotQueue == slotQueue {
+			return false
+		}
+	}
+	return true
 }
 
 // sweepAt schedules tasks.sweep for the given time.

@@ -87,6 +87,7 @@ func (ts *tasks) newAttempt(slotQueue *taskpool.SlotQueue, kindIndex int, key st
 	}
 	ts.attempts[ticket] = a
 	ts.count.Add(1)
+	ts.loading++
 	return a
 }
 
@@ -153,10 +154,11 @@ func (ts *tasks) claim(a *taskAttempt, g *grain, msg *message) {
 		return
 	}
 	a.stage = attemptClaimed
+	ts.loading--
 	a.grain = g
 	a.inbox = g.inbox()
 	a.trace = s.suspects.trace(g, nil, nil, msg)
-	a.inbox.attempts++
+	ts.pin(g)
 	a.name, a.timeout = msg.handler(), time.Duration(msg.GetTask().GetTimeoutMs())*time.Millisecond
 	run := &a.run
 	run.Identity = msg.identity()

@@ -82,7 +82,7 @@ func (ts *tasks) enqueue(g *grain, msg *message) {
 	if l := ts.queue.subqueue(slotQueue); l != nil && l.HasEntries() {
 		return
 	}
-	if !ts.mayStart() || !s.rt.taskSlots.Take(slotQueue, nil) {
+	if !ts.mayStart() || !ts.hasRoom(slotQueue) || !s.rt.taskSlots.Take(slotQueue, nil) {
 		return
 	}
 	a := ts.newAttempt(slotQueue, kindIndex, g.key, msg.GetTask().GetTicket())
@@ -285,10 +285,10 @@ type taskSubqueue struct {
 
 func (l *taskSubqueue) unused() bool { return !l.HasEntries() && !l.reading && !l.waiting }
 
-// advance starts the subqueue's tasks for as long as it gets slots, and reads the entries that it has skipped.
+// advance starts the subqueue's tasks for as long as it gets slots and memory, and reads the entries that it has skipped.
 func (l *taskSubqueue) advance() {
 	ts := &l.activation.tasks
-	for !l.waiting && l.skipToWaiting() {
+	for !l.waiting && l.skipToWaiting() && l.mayLoad() {
 		l.waiting = !ts.shard.rt.taskSlots.Take(l.slotQueue, l)
 		if !l.waiting {
 			l.startNext()
@@ -300,6 +300,12 @@ func (l *taskSubqueue) advance() {
 		}
 		ts.readPage(after, &l.reading, func(page []record.QueuedTask) { l.CatchUp(page, last, own) })
 	}
+}
+
+// mayLoad reports whether another attempt may ask for its grain, whose size is unknown until it has been loaded.
+func (l *taskSubqueue) mayLoad() bool {
+	ts := &l.activation.tasks
+	return ts.loading < ts.shard.residents.loadLength() && ts.hasRoom(l.slotQueue)
 }
 
 // GrantSlot delivers the slot that the subqueue has asked for. activation.post would lose the slot if the

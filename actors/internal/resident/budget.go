@@ -105,6 +105,12 @@ func comfortable(limit int64) int64 { return limit - limit/8 }
 // GrainsPerShard returns the number of grains that a shard may keep.
 func (b *Budget) GrainsPerShard() int { return int(b.grainsEach.Load()) }
 
+// LoadShare returns the size of the states that a shard may read at a time. The shares add up to the reserve.
+func (b *Budget) LoadShare() int {
+	const least, most = 64 << 10, 64 << 20
+	return int(min(max(least, b.bytesEach.Load()/7), most))
+}
+
 // Excess returns how many bytes a shard should free, given how many it uses. The number may be
 // negative. The second result reports whether the reserve is used up.
 func (b *Budget) Excess(own int64) (bytes int64, urgent bool) {

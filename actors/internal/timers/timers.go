@@ -31,9 +31,9 @@ type Shard interface {
 	MayFire() bool
 	// Crowded reports whether turns are queued or wait for the store, so that the next page should wait.
 	Crowded() bool
-	// Queued returns the number of timers that have fired, and whose turns wait for a processor.
+	// Queued returns the number of timers that have fired, and whose turns wait for the shard, for a processor or for room in a commit.
 	Queued() int
-	// Loads returns the number of the shard's loads of grains that have ended, and that number plus the requested ones.
+	// Loads returns how many grains the shard has finished loading, and how many it has begun to load.
 	Loads() (ended, requested uint64)
 }
 
@@ -52,7 +52,7 @@ type Table struct {
 	// restart is set if Again was called during that read, so that the sweep must start over.
 	// Invariant: it is set only while reading is set.
 	restart bool
-	// lastLoad is the number of the last load that the latest full page needs. It is yet to be determined if fresh is set.
+	// lastLoad is the number of grains that must be loaded before the next page. It is yet to be determined if fresh is set.
 	lastLoad uint64
 	fresh    bool
 	// refused is set from a rollback until the next sweep; see BackingOff.
@@ -171,7 +171,7 @@ func (t *Table) Sweep() {
 	}
 }
 
-// saturated reports whether a page of timers waits for a processor or for its grains. Further timers then stay in the store.
+// saturated reports whether a page of timers waits for its turns or for its grains. Further timers then stay in the store.
 func (t *Table) saturated() bool {
 	ended, requested := t.shard.Loads()
 	return t.shard.Queued() >= backlogPage || ended < min(requested, t.lastLoad)
@@ -275,7 +275,8 @@ func (t *Table) fire(p page, err error) {
 		p.next = immediately
 	}
 	t.occupied = p.occupied
-	t.cursor, t.fresh = p.cursor, p.cursor != nil
+	ended, requested := s.Loads()
+	t.cursor, t.fresh = p.cursor, p.cursor != nil || requested-ended >= backlogPage
 	next := host.Earlier(p.next, t.missed)
 	if p.cursor != nil {
 		next = s.Now()
