@@ -79,6 +79,7 @@ func loseReply(w http.ResponseWriter, r *http.Request, server http.Handler) {
 
 // holdReplies returns a fault that delivers no reply until release is called.
 func holdReplies(t *testing.T) (hold fault, release func()) {
+	t.Helper()
 	released := make(chan struct{})
 	return func(w http.ResponseWriter, r *http.Request, server http.Handler) {
 		select {

@@ -16,6 +16,7 @@ import (
 func TestOneIntentionIsOneWrite(t *testing.T) {
 	t.Parallel()
 	onOneAndThree(t, quern.Config{Shards: 4, Kinds: []*grains.Kind{accounts()}}, func(t *testing.T, n *quern.Node) {
+		t.Helper()
 		net, b := networkTo(t, n), newPage(t)
 		b.Refusals = true
 		b.Open(net.URL + "/console/#/key?kind=Account&key=ann")

@@ -25,6 +25,7 @@ func cutConnection(http.ResponseWriter, *http.Request, http.Handler) { panic(htt
 func TestPagesShowTheTruth(t *testing.T) {
 	t.Parallel()
 	onOneAndThree(t, quern.Config{Shards: 4, Kinds: []*grains.Kind{accounts()}}, func(t *testing.T, n *quern.Node) {
+		t.Helper()
 		net, b := networkTo(t, n), newPage(t)
 		b.Refusals = true
 		net.disturb("KeyService/List", cutConnection)
