@@ -22,7 +22,7 @@ import (
 //
 // A read with a guard is never refused for its token, but records it, so that no earlier holder can change what the
 // reader has seen. It does so before its handler runs, because a refusal reveals the state too. Its reply then waits at the
-// gate until the token is durable. In a transaction, the token is one of the effects, as that of a write is.
+// gate until the token is durable. In a transaction, the token is one of the effects, like the token of a write.
 
 // guards is the part that checks fencing tokens. The tokens themselves are in the guardTable
 // of each grain, and are committed and rolled back with that grain.

@@ -49,7 +49,7 @@ func (ml *mail) nextPage(g *grain) inboxPage {
 	case ib.load != nil: // the pages grow as long as their messages stay in memory
 		page.from = ib.load.next
 		page.maxMessages, page.maxBytes = max(page.maxMessages, int32(ib.size())), int32(min(max(mailBytes, ib.bytes), inboxBytes/4))
-	case ib.read && ib.overflow != nil:
+	case ib.read && ib.overflow != nil && ib.overflow.commits == 0:
 		page.from, page.latest = ib.overflow.resume, ib.overflow.requested
 	}
 	return page

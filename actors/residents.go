@@ -376,15 +376,13 @@ func (r *residents) want(g *grain, guards, mail bool) {
 	if guards {
 		g.extras().loadGuards = true
 	}
-	var page inboxPage
 	if mail {
 		g.extras().loadInbox = true
-		page = r.shard.mail.nextPage(g)
 	}
 	l := r.nextLoad()
 	r.load.requested++
 	l.wanted = append(l.wanted, wanted{loadRequest: loadRequest{
-		grain: g, lacksState: g.is(loading), guards: guards, inbox: mail, page: page,
+		grain: g, lacksState: g.is(loading), guards: guards, inbox: mail,
 		mayHavePendingPurge: g.kind.detaches && r.shard.rt.Repeats.Possible(),
 	}})
 }

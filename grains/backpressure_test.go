@@ -252,7 +252,7 @@ func TestStuckSinkStopsOnlyItsSenders(t *testing.T) {
 				t.Errorf("the source has sent %d items", sent)
 			}
 			if all, _ := p.rt.Backlogs(10); hangs && (len(all) != 1 || all[0].Key != sink) {
-				t.Errorf("the backlogs are %+v, want only that of the sink", all)
+				t.Errorf("the backlogs are %+v, want only the sink's", all)
 			}
 			if _, err := pokeStage.Call(t.Context(), p, other, source); err != nil {
 				t.Fatal(err)

@@ -142,7 +142,7 @@ func (ins *Inspector) firstPage(
 	return e.read(ctx, q)
 }
 
-// takePlace takes a free place, or else that of an idle export.
+// takePlace takes a free place, or else the place of an idle export.
 func (all *exports) takePlace(ctx context.Context) bool {
 	select {
 	case all.places <- struct{}{}:
