@@ -45,17 +45,18 @@ var errNoNode = errors.New("no Quern node responded; is this the gRPC port?")
 type Client struct {
 	clientHidden //lint:ignore U1000 hidden.Of uses it
 
-	options    Options
-	tokens     *tokens
-	channels   []*channel
-	conn       *grpc.ClientConn // of channels[0]
-	cluster    quernv1.ClusterServiceClient
-	addrs      string   // the addresses, for error messages
-	targets    []string // the addresses passed to Dial
-	preference atomic.Pointer[preference]
-	doubts     chan struct{} // capacity 1; wakes followReadiness
-	dials      dialErrors
-	unaryWaits chan struct{} // has an element for each blocking write that is in flight as a unary call
+	options      Options
+	tokens       *tokens
+	channels     []*channel
+	conn         *grpc.ClientConn // of channels[0]
+	cluster      quernv1.ClusterServiceClient
+	addrs        string   // the addresses, for error messages
+	targets      []string // the addresses passed to Dial
+	preference   atomic.Pointer[preference]
+	doubts       chan struct{} // capacity 1; wakes followReadiness
+	dials        dialErrors
+	unaryWaits   chan struct{} // has an element for each blocking write that is in flight as a unary call
+	smallQueries smallQueries
 	// engine is nil if Options.Unary is set.
 	engine   *engine
 	cancel   context.CancelFunc

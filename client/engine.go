@@ -117,6 +117,11 @@ func (e *engine) runRound(ctx context.Context, info *callinfo.Info, r *round) {
 	e.mu.Lock()
 	e.submit(r)
 	e.mu.Unlock()
+	e.await(ctx, r)
+}
+
+// await returns when all commands of a submitted round have completed. It fails those that remain when ctx is done.
+func (e *engine) await(ctx context.Context, r *round) {
 	if ctx.Done() == nil { // avoid a select, which would add a tenth to the cost of a call
 		<-r.wake
 		return

@@ -49,8 +49,11 @@ func (c *Client) invoke(ctx context.Context, info *callinfo.Info, op *handles.Op
 	if op.Method.Kind == invoke.KindKey && c.conn == nil {
 		return errNoCalls
 	}
-	if c.engine == nil || op.Method.Kind == invoke.KindKey {
+	if c.engine == nil {
 		return c.unary(ctx, op)
+	}
+	if op.Method.Kind == invoke.KindKey {
+		return c.query(ctx, info, op)
 	}
 	if op.Method.Many {
 		return c.many(ctx, info, op)

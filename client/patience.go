@@ -47,9 +47,9 @@ func (c *call) retryDeadline() time.Time {
 	return c.retryUntil
 }
 
-// extendPatience postpones the call's retry deadline, unless its caller has set a deadline.
+// extendPatience postpones the call's retry deadline, unless its caller has set a deadline. A query is never retried here.
 func (c *call) extendPatience(until time.Time) {
-	if c.of.deadline.IsZero() && until.After(c.retryDeadline()) {
+	if c.of.deadline.IsZero() && c.method.Kind != invoke.KindKey && until.After(c.retryDeadline()) {
 		c.retryUntil = until
 	}
 }

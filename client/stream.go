@@ -53,6 +53,8 @@ type stream struct {
 	withdraws  bool     // the next frame withdraws the abandoned commands
 	// outstanding is the number of non-blocking commands that are pending or in flight.
 	outstanding int
+	// queries is the number of queries on the stream whose callers have not returned.
+	queries int
 	// The field "pending" holds the commands for the next frame, and the field "bytes" is their
 	// approximate encoded size.
 	pending, sparePending []piece
@@ -320,7 +322,7 @@ func (st *stream) monitor() error {
 
 // busy reports whether a reply from the node is outstanding.
 func (st *stream) busy() bool {
-	return st.outstanding > 0 || slices.ContainsFunc(st.engine.sessions, func(s *session) bool {
+	return st.outstanding+st.queries > 0 || slices.ContainsFunc(st.engine.sessions, func(s *session) bool {
 		return s != nil && s.state == sessionOpening && s.opener == st
 	})
 }

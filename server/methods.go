@@ -118,10 +118,10 @@ var services = []service{
 
 // A program's own HTTP handler may also serve the queries.
 var (
-	findGrains  = unary(invoke.KeyFind, invokeQuery[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
-	findWhere   = unary(invoke.KeyFindWhere, invokeQuery[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
-	totalGrains = unary(invoke.KeyTotal, invokeQuery[quernv1.KeyServiceTotalRequest, quernv1.KeyServiceTotalResponse])
-	listChanges = unary(invoke.KeyChanges, invokeUnary[quernv1.KeyServiceChangesRequest, quernv1.KeyServiceChangesResponse])
+	findGrains  = query[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse](invoke.KeyFind)
+	findWhere   = query[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse](invoke.KeyFindWhere)
+	totalGrains = query[quernv1.KeyServiceTotalRequest, quernv1.KeyServiceTotalResponse](invoke.KeyTotal)
+	listChanges = operation[quernv1.KeyServiceChangesRequest, quernv1.KeyServiceChangesResponse](invoke.KeyChanges)
 )
 
 // grainMethods are the unary methods of GrainService, which are served only over gRPC. Over HTTP,
@@ -167,6 +167,13 @@ func audited[Q, R any, PQ stream.Message[Q]](audit *access.Audit, call unaryFunc
 // operation returns the binding for a method of a built-in kind.
 func operation[Q, R any, PQ stream.Message[Q], PR stream.Message[R]](m *handles.Method) binding {
 	b := unary[Q, R, PQ](m, invokeUnary[Q, R, PQ, PR])
+	b.stream = stream.NewMethod[Q, R, PQ, PR]
+	return b
+}
+
+// query returns the binding for a query of an index.
+func query[Q, R any, PQ stream.Message[Q], PR stream.Message[R]](m *handles.Method) binding {
+	b := unary[Q, R, PQ](m, invokeQuery[Q, R, PQ, PR])
 	b.stream = stream.NewMethod[Q, R, PQ, PR]
 	return b
 }

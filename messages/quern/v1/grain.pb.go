@@ -1854,7 +1854,11 @@ type StreamHello struct {
 	// empty. Only other nodes compare it.
 	StoreCopy string `protobuf:"bytes,11,opt,name=store_copy,json=storeCopy,proto3" json:"store_copy,omitempty"`
 	// Always true. Clients and nodes of 0.9.0 require it for StreamBatch.infos.
-	BatchInfos    bool `protobuf:"varint,12,opt,name=batch_infos,json=batchInfos,proto3" json:"batch_infos,omitempty"`
+	BatchInfos bool `protobuf:"varint,12,opt,name=batch_infos,json=batchInfos,proto3" json:"batch_infos,omitempty"`
+	// Whether clients may send Find, FindWhere, Total and Changes of KeyService as single operations. Such a query takes no
+	// room in the window, and can be canceled. It fails with LIMIT if its request exceeds 16 KiB, if its reply exceeds
+	// 128 KiB, or if the stream has 256 queries in flight. The client must then make a unary call.
+	Queries       bool `protobuf:"varint,13,opt,name=queries,proto3" json:"queries,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1948,6 +1952,13 @@ func (x *StreamHello) GetStoreCopy() string {
 func (x *StreamHello) GetBatchInfos() bool {
 	if x != nil {
 		return x.BatchInfos
+	}
+	return false
+}
+
+func (x *StreamHello) GetQueries() bool {
+	if x != nil {
+		return x.Queries
 	}
 	return false
 }
@@ -2576,7 +2587,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"stragglers\x18\t \x01(\bH\x01R\n" +
 	"stragglers\x88\x01\x01B\b\n" +
 	"\x06_readyB\r\n" +
-	"\v_stragglersJ\x04\b\x06\x10\aR\acolumns\"\xc2\x02\n" +
+	"\v_stragglersJ\x04\b\x06\x10\aR\acolumns\"\xdc\x02\n" +
 	"\vStreamHello\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12\x16\n" +
@@ -2590,7 +2601,8 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\n" +
 	"store_copy\x18\v \x01(\tR\tstoreCopy\x12\x1f\n" +
 	"\vbatch_infos\x18\f \x01(\bR\n" +
-	"batchInfosJ\x04\b\x05\x10\x06J\x04\b\a\x10\bJ\x04\b\b\x10\tR\acolumnsR\vcolumn_putsR\abatches\"N\n" +
+	"batchInfos\x12\x18\n" +
+	"\aqueries\x18\r \x01(\bR\aqueriesJ\x04\b\x05\x10\x06J\x04\b\a\x10\bJ\x04\b\b\x10\tR\acolumnsR\vcolumn_putsR\abatches\"N\n" +
 	"\fStreamOrigin\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +

@@ -10,6 +10,7 @@
 // operation (submit.go). A command that has to wait becomes a single operation (deferred.go). An
 // intercepted operation gets a goroutine (intercept.go), and becomes a command once it has been
 // allowed (interceptbatch.go). The reader runs the handlers of a frame's last batch itself (host.go).
+// A query gets a goroutine too (query.go).
 //
 // Most tests need a server, and are in server/stream*_test.go.
 package stream

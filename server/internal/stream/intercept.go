@@ -158,6 +158,10 @@ func (i *interceptor) run(next func(context.Context) error) {
 		ctx, cancel = context.WithDeadline(ctx, i.deadline)
 		defer cancel()
 	}
+	if !i.stream.service.intercepts(i.op.Passage.Hops) { // only a query gets here without an interceptor
+		err = next(ctx)
+		return
+	}
 	err = i.stream.service.control.Intercept(ctx, admit.TargetOf(&i.op), next)
 }
 
@@ -165,6 +169,9 @@ func (i *interceptor) run(next func(context.Context) error) {
 // ends, because the stream reuses the operation's memory afterwards.
 func (i *interceptor) next(ctx context.Context) error {
 	i.op.Info = callinfo.From(ctx)
+	if i.isQuery() {
+		return i.query(ctx)
+	}
 	i.busy = true
 	i.deadline, _ = ctx.Deadline()
 	backend := i.stream.service.backend

@@ -153,7 +153,7 @@ func (s *stream) start(in *wire.Operation, spec *Method) error {
 	}()
 	switch refused = o.prepare(in); {
 	case refused != nil:
-	case o.op.MayWait():
+	case o.op.MayWait() || o.isQuery():
 		return s.beginWait(o)
 	case o.reservesAtStart() && !s.expect(o):
 		refused = ErrCutOff
@@ -304,7 +304,7 @@ func (o *operation) answer(err error) {
 	deferred := e == nil && poll && s.deferPoll(o)
 	if e == nil && !deferred {
 		e = o.reserveReply()
-		if e != nil {
+		if e != nil && e != errQueryReply { // the client hides that error
 			o.spec.metrics.Fail(e.Reason)
 		}
 	}

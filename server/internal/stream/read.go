@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // Method implements wire.RequestVisitor.
@@ -24,7 +25,7 @@ func (s *stream) Method(ref uint32, procedure string) error {
 	// An unknown method is not an error here. The operations that use the method fail instead.
 	m := s.service.cfg.Methods[procedure]
 	s.methods[ref] = m
-	s.mayWait = s.mayWait || (m != nil && m.method.Waits)
+	s.mayWait = s.mayWait || (m != nil && (m.method.Waits || m.method.Kind == invoke.KindKey))
 	s.checksCommands = s.checksCommands || (m != nil && m.audit != nil)
 	return nil
 }

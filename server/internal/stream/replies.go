@@ -3,6 +3,7 @@ package stream
 import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/values/codec"
+	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server/internal/listen"
 )
 
@@ -32,6 +33,9 @@ func (o *operation) reserveReply() *failure.Error {
 	size := len(o.passage.Reply)
 	if o.passage.Reply == nil {
 		size = codec.Size(o.op.Reply)
+	}
+	if size > wire.MaxQueryReply && o.isQuery() {
+		return errQueryReply
 	}
 	if size <= listen.LargeReply {
 		return nil

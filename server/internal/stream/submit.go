@@ -42,7 +42,7 @@ func (s *stream) submit(sub *submission) {
 
 // submitWait starts an operation that may wait; see Backend.SubmitWait.
 func (s *stream) submitWait(sub *submission) (cancel func(final bool)) {
-	if !s.service.intercepts(sub.op.Passage.Hops) {
+	if !s.service.intercepts(sub.op.Passage.Hops) && !sub.isQuery() {
 		return s.service.backend.SubmitWait(&sub.op, sub.deadline, sub.done)
 	}
 	end := s.intercept(sub)
@@ -58,7 +58,7 @@ func (s *stream) submitWait(sub *submission) (cancel func(final bool)) {
 // again lets a cluster node retry an operation that has ended with err, and reports whether it does.
 // Otherwise, it returns the error for the client; see Peer.Again.
 func (s *stream) again(sub *submission, done op.Completer, err error) (retried bool, instead error) {
-	if err == nil || s.service.cfg.Peer == nil {
+	if err == nil || s.service.cfg.Peer == nil || sub.isQuery() {
 		return false, err
 	}
 	instead = s.service.cfg.Peer.Again(&sub.op, sub.deadline, done, err)

@@ -32,7 +32,7 @@ func (s *stream) beginWait(o *operation) error {
 		return errTwice
 	}
 	poll := o.spec.method == invoke.GrainPoll
-	if refused := s.refuseWait(poll); refused != nil {
+	if refused := s.refuseWait(o); refused != nil {
 		s.mu.Unlock()
 		o.Completed(0, refused)
 		return nil
@@ -44,6 +44,9 @@ func (s *stream) beginWait(o *operation) error {
 	s.pending--
 	s.bytes -= o.bytes
 	o.waits = true
+	if o.isQuery() {
+		s.queries++
+	}
 	if poll {
 		s.polls.waiting++
 		s.polls.weight += op.PollWeight(o.bytes)
@@ -74,10 +77,13 @@ func (s *stream) beginWait(o *operation) error {
 	return nil
 }
 
-// refuseWait returns an error if the stream has no room for another waiting operation. Polls have a
-// separate limit. s.mu must be held.
-func (s *stream) refuseWait(poll bool) *failure.Error {
+// refuseWait returns an error if the stream has no room for another waiting operation. Polls and
+// queries have separate limits. s.mu must be held.
+func (s *stream) refuseWait(o *operation) *failure.Error {
+	poll := o.spec.method == invoke.GrainPoll
 	switch {
+	case o.isQuery() && !s.ended:
+		return s.refuseQuery(o)
 	case s.ended || (!poll && len(s.waits)-s.polls.waiting >= streamWaits):
 		return errStreamWaits
 	case poll && s.polls.weight >= streamPolls && (s.peer.node == "" || !s.fromNode):
@@ -90,6 +96,9 @@ func (s *stream) refuseWait(poll bool) *failure.Error {
 // endWait unregisters a waiting operation that has been answered. s.mu must be held.
 func (s *stream) endWait(o *operation) {
 	delete(s.waits, o.id)
+	if o.isQuery() {
+		s.queries--
+	}
 	if o.spec.method == invoke.GrainPoll {
 		s.polls.waiting--
 		s.polls.weight -= op.PollWeight(o.bytes)

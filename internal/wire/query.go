@@ -1,0 +1,10 @@
+package wire
+
+// These limits keep the queries on a stream from delaying its other operations, and bound their memory. A node fails a query
+// that exceeds one with LIMIT, and the client repeats it as a gRPC call.
+const (
+	// MaxQueries is the number of queries that a stream may have in flight.
+	MaxQueries = 256
+	// MaxQueryRequest and MaxQueryReply are the sizes of the largest encoded messages.
+	MaxQueryRequest, MaxQueryReply = 16 << 10, 128 << 10
+)
