@@ -45,7 +45,7 @@ func newGeneration(s *Store) *generation {
 	fs := s.o.FS
 	o := states.Options{
 		FS: fs, Dir: fs.PathJoin(s.o.Dir, statesDir), Snapshots: fs.PathJoin(s.o.Dir, SnapshotDir),
-		Cluster: s.info.ClusterID, CacheBytes: s.o.CacheBytes, KeyCacheBytes: s.o.TailBytes,
+		Cluster: s.info.ClusterID, CacheBytes: s.o.CacheBytes, ReadCacheBytes: s.o.TailBytes,
 		Filters: s.o.Filters, Orders: s.o.Orders, Archive: s.o.mirror, Logger: s.o.Logger,
 		Spare:  func() error { return s.space.Borrow(0, files.ForTables) },
 		Claim:  func(n int64) error { return s.space.Borrow(n, files.ForTables) },

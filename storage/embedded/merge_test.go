@@ -33,13 +33,14 @@ type mergedStore struct {
 	orders [][]byte
 	random *rand.Rand
 	shards map[string]uint32 // of the keys that the store must have
+	values map[string]string // of those keys
 }
 
 func newMergedStore(t *testing.T) *mergedStore {
 	t.Helper()
 	s := &mergedStore{
 		wornStore: &wornStore{t: t, fs: &wornFS{MemFS: vfs.NewCrashableMem()}},
-		random:    rand.New(rand.NewPCG(1, 2)), shards: make(map[string]uint32),
+		random:    rand.New(rand.NewPCG(1, 2)), shards: make(map[string]uint32), values: make(map[string]string),
 	}
 	s.open("/data")
 	t.Cleanup(s.stop)
@@ -73,7 +74,8 @@ func (s *mergedStore) open(dir string) {
 
 func (s *mergedStore) commit(key string, shard uint32, present bool) {
 	s.t.Helper()
-	r := storage.Record{Key: []byte(key), Delete: !present}
+	s.values[key] = fmt.Sprint(s.random.Uint32())
+	r := storage.Record{Key: []byte(key), Value: []byte(s.values[key]), Delete: !present}
 	s.must(s.Commit(s.t.Context(), []storage.Batch{{Shard: shard, Epoch: 1, Records: []storage.Record{r}}})[0].Err)
 	delete(s.shards, key)
 	if present {
@@ -90,12 +92,19 @@ func (s *mergedStore) change(n int) {
 	}
 }
 
-// merges reports whether the order is complete, and checks its keys if it is.
+// merges reports whether the order is complete, and checks its keys if it is. It always checks the values that a snapshot has.
 func (s *mergedStore) merges() bool {
 	s.t.Helper()
 	m := storage.Merge{Prefix: []byte("k"), Ranges: []storage.KeyRange{{From: []byte("k"), To: []byte("l")}}, Limit: math.MaxInt}
 	var got []string
 	err := s.Isolate(s.t.Context(), func(ctx context.Context) error {
+		for key, shard := range s.shards {
+			var value string
+			s.must(s.Survey(ctx, []storage.Probe{{Shard: shard, From: []byte(key)}}, func(_ int, _, found []byte) { value = string(found) }))
+			if value != s.values[key] {
+				s.t.Fatalf("%s has the value %q, want %q", key, value, s.values[key])
+			}
+		}
 		return s.Merge(ctx, m, func(_ int, shard uint32, key, _ []byte) bool {
 			if shard == s.shards[string(key)] {
 				got = append(got, string(key))
@@ -137,13 +146,16 @@ var mergedEvents = map[string]func(s *mergedStore){
 	"restore": func(s *mergedStore) {
 		snapshot, err := s.Snapshot(s.t.Context())
 		s.must(err)
-		then := maps.Clone(s.shards)
+		shards, values := maps.Clone(s.shards), maps.Clone(s.values)
 		s.change(100)
 		fill := func(dir string) error {
 			_, err := vfs.Clone(s.fs, s.fs, snapshot.Dir, dir)
-			return errors.Join(err, snapshot.Close(), s.Close(s.t.Context()))
+			s.must(errors.Join(err, snapshot.Close()))
+			s.checkpoint()
+			s.merges() // fills the cache with rows that the restore undoes
+			s.shards, s.values = shards, values
+			return s.Close(s.t.Context())
 		}
-		s.shards = then
 		s.must(embedded.Restore(s.t.Context(), s.options("/restored"), fill, func(_ context.Context, restored storage.Store) error {
 			s.Store, _ = restored.(*embedded.Store)
 			s.change(100)
@@ -177,6 +189,7 @@ func TestOrderIsRightAfterEachEvent(t *testing.T) {
 			bubble.Subtest(t, name+" "+stage, func(t *testing.T) {
 				s := newMergedStore(t)
 				s.addOrder()
+				s.merges()
 				bubble.Pass(took)
 				s.change(100)
 				s.checkpoint()

@@ -203,7 +203,7 @@ func (o dirOptions) beginLog(id identity, in string, after entryID) error {
 func (o dirOptions) states(id identity, dir string) states.Options {
 	return states.Options{
 		FS: o.fs, Dir: o.path(dir), Cluster: id.cluster, Logger: o.log,
-		CacheBytes: o.cacheBytes, TailBytes: o.tailBytes, KeyCacheBytes: o.tailBytes,
+		CacheBytes: o.cacheBytes, TailBytes: o.tailBytes, ReadCacheBytes: o.tailBytes,
 		Spare: func() error { return nil }, Failed: func(error) {},
 	}
 }

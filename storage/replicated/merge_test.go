@@ -15,6 +15,7 @@ import (
 )
 
 // merges reports whether a disk has a complete order of the rig's keys, and compares that order with a model if it has.
+// It always compares the values that a snapshot has.
 func merges(t *testing.T, d *dirDisk, model *memDisk) bool {
 	t.Helper()
 	var got, want []string
@@ -26,6 +27,15 @@ func merges(t *testing.T, d *dirDisk, model *memDisk) bool {
 	slices.Sort(want)
 	m := storage.Merge{Prefix: []byte("k"), Ranges: []storage.KeyRange{{From: []byte("k"), To: []byte("l")}}, Limit: math.MaxInt}
 	err := d.Isolate(t.Context(), func(ctx context.Context) error {
+		for shard, records := range model.states.Records {
+			for key, want := range records {
+				var value []byte
+				err := d.Read(ctx, uint32(shard), [][]byte{[]byte(key)}, func(_ int, found []byte) { value = slices.Clone(found) })
+				if err != nil || string(value) != string(want) {
+					t.Fatalf("%s has the value %q, %v; want %q", key, value, err, want)
+				}
+			}
+		}
 		return states.Merge(ctx, m, func(_ int, shard uint32, key, _ []byte) bool {
 			got = append(got, fmt.Sprint(string(key), " in ", shard))
 			return true

@@ -3,6 +3,7 @@ package sim_test
 import (
 	"context"
 	"fmt"
+	"reflect"
 	"slices"
 
 	"github.com/quern-io/quern/storage"
@@ -39,6 +40,33 @@ func (s *jointStore) Merge(ctx context.Context, m storage.Merge, found storage.M
 	})
 	if err == nil && !slices.Equal(got, want) {
 		w.violate("the merged order of %q has %s, but the shards have %s", m.Prefix, got, want)
+	}
+	return err
+}
+
+// Survey compares each lookup in a snapshot, which may come from a cache, with a scan of the same snapshot.
+func (s *jointStore) Survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
+	if storage.SnapshotOf(ctx) == nil {
+		return s.replicaStore.Survey(ctx, probes, found)
+	}
+	values := make([][]byte, len(probes))
+	err := s.replicaStore.Survey(ctx, probes, func(i int, key, value []byte) {
+		values[i] = append([]byte{}, value...)
+		found(i, key, value)
+	})
+	for i := 0; i < len(probes) && err == nil; i++ {
+		p := probes[i]
+		if p.Limit > 0 {
+			continue
+		}
+		var want []byte
+		err = s.Scan(ctx, p.Shard, p.From, slices.Concat(p.From, []byte{0}), func(_, value []byte) bool {
+			want = append([]byte{}, value...)
+			return true
+		})
+		if err == nil && !reflect.DeepEqual(values[i], want) {
+			s.process.world.violate("a lookup of %q has found %q, but a scan has found %q", p.From, values[i], want)
+		}
 	}
 	return err
 }

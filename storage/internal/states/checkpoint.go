@@ -88,7 +88,7 @@ func (d *DB) checkpoint(f *Frozen) error {
 	d.garbage += frees
 	d.bridges = 0
 	d.tablesChanged.Store(true)
-	d.tails.Store(&tails{active: d.tails.Load().active, keys: newKeyCache(&d.o)})
+	d.tails.Store(&tails{active: d.tails.Load().active, keys: newKeyCache(&d.o), rows: newRowCache(&d.o)})
 	d.o.Flushed(f, time.Since(start))
 	d.caughtUp()
 	return nil

@@ -33,8 +33,9 @@ type Options struct {
 	// TailBytes is the size at which the store freezes a tail, or zero. If TailBytes is below
 	// ChunkSize, tails and Pebble's memtables allocate less memory at a time.
 	TailBytes int64
-	// KeyCacheBytes is the size of the cache of keys. It should not exceed that of a full tail, whose memory it uses.
-	KeyCacheBytes int64
+	// ReadCacheBytes is the size of the cache of keys, and also of the cache of rows. It should not exceed that of a full tail:
+	// a checkpoint drops both caches, and their memory is the memory that the tails need during the checkpoint.
+	ReadCacheBytes int64
 	// Orders has prefixes whose keys the database must also list in a merged order. None may begin with another, or with the
 	// prefix of an earlier opening, and none may be empty or begin with 0xff.
 	Orders [][]byte
@@ -162,8 +163,9 @@ type tails struct {
 	active *Tail
 	// frozen is nil if no checkpoint is in progress.
 	frozen *Frozen
-	// keys is nil during a checkpoint. Only an iterator that was opened while these tails were current may fill it.
+	// keys and rows are nil during a checkpoint. Only an iterator that was opened while these tails were current may fill them.
 	keys *keyCache
+	rows *rowCache
 	// limit is the first ref of the active tail that a reader must ignore, or noLimit.
 	limit uint64
 }
@@ -209,7 +211,7 @@ func New(o Options) *DB {
 // Start makes t the active tail and starts the checkpointer.
 func (d *DB) Start(t *Tail) {
 	t.chunkBytes = d.o.chunkBytes()
-	d.tails.Store(&tails{active: t, keys: newKeyCache(&d.o)})
+	d.tails.Store(&tails{active: t, keys: newKeyCache(&d.o), rows: newRowCache(&d.o)})
 	close(d.started)
 	go d.checkpointer()
 	d.startUpkeep()

@@ -12,8 +12,8 @@
 // notifies the store, which no longer needs its log up to that position. Pebble's own write-ahead
 // log is disabled.
 //
-// Between checkpoints, scans that need no values find recently read keys in a cache; see keycache.go. The reads of one
-// call overlap if they wait for the disk; see ahead.go.
+// Between checkpoints, scans that need no values find recently read keys in a cache; see keycache.go. Snapshots find recently
+// read records in another; see rowcache.go. The reads of one call overlap if they wait for the disk; see ahead.go.
 //
 // # Merged orders
 //

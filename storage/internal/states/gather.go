@@ -30,7 +30,7 @@ func Gather(ctx context.Context, key []byte, found func(shard uint32, value []by
 	hash := xxhash.Sum64(key)
 	for shard, value := range stored {
 		exists := value != nil
-		if newer, deleted, ok := t.getHashed(uint32(shard), hash, key); ok {
+		if newer, deleted, ok := t.get(uint32(shard), hash, key); ok {
 			value, exists = newer, !deleted
 		}
 		if exists {

@@ -53,7 +53,7 @@ func (d *DB) isolate() (*DB, error) {
 		past.complete = *complete
 	}
 	past.largeFilters.Store(d.largeFilters.Load())
-	past.tails.Store(&tails{active: t.active, frozen: t.frozen, keys: t.keys, limit: t.active.applied + 1})
+	past.tails.Store(&tails{active: t.active, frozen: t.frozen, keys: t.keys, rows: t.rows, limit: t.active.applied + 1})
 	return past, nil
 }
 

@@ -36,7 +36,7 @@ const (
 )
 
 func newKeyCache(o *Options) *keyCache {
-	return &keyCache{limit: int(o.KeyCacheBytes), lists: btreemap.New[[]byte, *keyList](orderDegree, bytes.Compare)}
+	return &keyCache{limit: int(o.ReadCacheBytes), lists: btreemap.New[[]byte, *keyList](orderDegree, bytes.Compare)}
 }
 
 // find returns a list whose range contains the given one, or nil.

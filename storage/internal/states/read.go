@@ -41,9 +41,16 @@ func (d *DB) read(shard uint32, keys [][]byte, first int, ahead *readAhead, c *c
 	if c == nil {
 		c = &own
 	}
+	var rows *rowCache
+	if d.base != nil { // any other reader may open its iterator after a checkpoint has begun
+		rows = t.rows
+	}
 	for n, key := range keys {
-		i := first + n
-		value, deleted, ok := t.get(shard, key)
+		i, hash := first+n, xxhash.Sum64(key)
+		value, deleted, ok := t.get(shard, hash, key)
+		if !ok {
+			value, ok = rows.get(shard, hash, key)
+		}
 		if ok {
 			if !deleted {
 				found(i, value)
@@ -57,7 +64,13 @@ func (d *DB) read(shard uint32, keys [][]byte, first int, ahead *readAhead, c *c
 		}
 		c.sought = appendStateKey(slices.Grow(c.sought[:0], statePrefix+len(key)), shard, key)
 		wait := c.seek(c.sought)
-		if err := yieldAt(c.Iterator, c.sought, i, found); err != nil {
+		keep := func(i int, value []byte) {
+			if !c.walks { // a walk is cheap, and reads too much
+				rows.add(shard, hash, key, value)
+			}
+			found(i, value)
+		}
+		if err := yieldAt(c.Iterator, c.sought, i, keep); err != nil {
 			return i, fmt.Errorf("read shard %d: %w", shard, err)
 		}
 		if wait >= minWait {
@@ -191,11 +204,7 @@ func (r Reader) Read(shard uint32, keys [][]byte, found func(i int, value []byte
 }
 
 // get returns the latest value of key, if a tail contains the key.
-func (t *tails) get(shard uint32, key []byte) (value []byte, deleted, ok bool) {
-	return t.getHashed(shard, xxhash.Sum64(key), key)
-}
-
-func (t *tails) getHashed(shard uint32, hash uint64, key []byte) (value []byte, deleted, ok bool) {
+func (t *tails) get(shard uint32, hash uint64, key []byte) (value []byte, deleted, ok bool) {
 	value, deleted, ok = t.active.get(shard, hash, key, t.limit)
 	if !ok && t.frozen != nil {
 		value, deleted, ok = t.frozen.get(shard, hash, key, noLimit)

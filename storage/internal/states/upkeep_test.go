@@ -89,7 +89,7 @@ func (s *testStore) check(err error) {
 
 func (s *testStore) open() {
 	s.DB = New(Options{
-		FS: s.disk, Dir: s.dir, CacheBytes: 4 << 20, KeyCacheBytes: 16 << 10,
+		FS: s.disk, Dir: s.dir, CacheBytes: 4 << 20, ReadCacheBytes: 16 << 10,
 		Logger: slog.New(slog.DiscardHandler), Checkpoint: s.early,
 		Spare: func() error { return nil }, Failed: func(err error) { s.tb.Error(err) }, Flushed: func(*Frozen, time.Duration) {},
 	})
