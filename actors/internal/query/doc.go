@@ -60,7 +60,7 @@
 // Each grain must count exactly once, although its entries move while they are read. So a tally takes the keys that a
 // shard had at one moment (storage.KeyScanner). At that moment, a grain that a transaction holds has the entries of
 // both outcomes. Such a grain also has an entry in the index kind.Held, by which the tally leaves it out. The caller
-// adds it once the outcome is known.
+// adds it once the outcome is known. A small total reads the same three ranges from the orders across shards instead.
 //
 // # Stores that are not shared
 //

@@ -15,15 +15,16 @@ import (
 
 // This file has the rounds whose entries arrive in the query's order, so that they can stop at their last match.
 
-// Orders returns the prefixes for which the pages of a kind call storage.Merger: its states, each index, and its holds.
+// Orders returns the prefixes for which the queries of a kind call storage.Merger: its states, each index with its equal values,
+// and its holds.
 func Orders(k kind.Indexer) [][]byte {
 	prefixes := [][]byte{record.AppendStateKey(nil, k.Name(), "")}
 	for _, index := range k.Indexes() {
 		if index.Name != kind.Changes {
-			prefixes = append(prefixes, record.AppendIndexPrefix(nil, k.Name(), index.Name))
+			prefixes = append(prefixes, record.AppendIndexPrefix(nil, k.Name(), index.Name), equalPrefix(k.Name(), index.Name))
 		}
 	}
-	if len(prefixes) > 1 { // only the page of an index reads the holds
+	if len(prefixes) > 1 { // only the query of an index reads the holds
 		prefixes = append(prefixes, heldKeys(k.Name()).From)
 	}
 	return prefixes

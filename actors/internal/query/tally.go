@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"math/big"
 	"math/bits"
@@ -38,6 +39,11 @@ func heldKeys(name string) storage.KeyRange {
 // heldGrain returns the grain that a key in that range names.
 func heldGrain(holds storage.KeyRange, key []byte) string {
 	return string(key[min(len(key), len(holds.From)+holdNumberBytes):])
+}
+
+// equalPrefix returns the prefix of the entries that stand for several equal values of an index; see kind.EqualPrefix.
+func equalPrefix(name, index string) []byte {
+	return record.AppendIndexPrefix(nil, name, kind.EqualPrefix+index)
 }
 
 // Tally is a total in progress. It must not be used concurrently.
@@ -209,7 +215,7 @@ func (t *Tally) scanRanges(ctx context.Context, store storage.Reader, shards []u
 	ranges := append([]storage.KeyRange{holds}, entries...)
 	var equal []byte
 	if t.summed >= 0 {
-		equal = record.AppendIndexPrefix(nil, t.request.GetKind(), kind.EqualPrefix+t.request.GetIndex())
+		equal = equalPrefix(t.request.GetKind(), t.request.GetIndex())
 		from, to := t.criteria.Range(equal)
 		ranges = append(ranges, storage.KeyRange{From: from, To: to})
 	}
@@ -237,6 +243,54 @@ func (t *Tally) scanRanges(ctx context.Context, store storage.Reader, shards []u
 		return failed
 	}
 	return err
+}
+
+// fewEntries is the number of entries up to which the orders across shards are cheaper than a search in each shard.
+const fewEntries = 256
+
+// scanMerged is like Scan for all shards, but reads their orders. It reports false, and changes nothing, if the store lacks one
+// of those, or if there are too many entries.
+func (t *Tally) scanMerged(ctx context.Context, store storage.Reader) (done bool, _ error) {
+	type source struct {
+		prefix []byte
+		ranges []storage.KeyRange
+		take   func(position []byte) error
+	}
+	holds := heldKeys(t.request.GetKind())
+	hold := func(position []byte) error {
+		t.held[heldGrain(holds, slices.Concat(holds.From, position))] = true
+		return nil
+	}
+	sources := []source{{holds.From, []storage.KeyRange{holds}, hold}, {t.prefix, t.ranges, t.add}}
+	if t.summed >= 0 {
+		equal := equalPrefix(t.request.GetKind(), t.request.GetIndex())
+		from, to := t.criteria.Range(equal)
+		sources = append(sources, source{equal, []storage.KeyRange{{From: from, To: to}}, t.noteEqual})
+	}
+	type entry struct{ source, end int } // end is where its position ends in positions
+	entries, positions := make([]entry, 0, fewEntries/2), make([]byte, 0, 16*fewEntries)
+	for i, s := range sources {
+		m := storage.Merge{Prefix: s.prefix, Ranges: s.ranges, Limit: fewEntries + 1}
+		err := m.Run(ctx, store, func(_ int, _ uint32, key, _ []byte) bool {
+			positions = append(positions, key[len(s.prefix):]...)
+			entries = append(entries, entry{i, len(positions)})
+			return len(entries) <= fewEntries
+		})
+		if errors.Is(err, errors.ErrUnsupported) {
+			return false, nil
+		}
+		if err != nil || len(entries) > fewEntries {
+			return false, err
+		}
+	}
+	start := 0
+	for _, e := range entries {
+		if err := sources[e.source].take(positions[start:e.end]); err != nil {
+			return false, err
+		}
+		start = e.end
+	}
+	return true, nil
 }
 
 // Examined returns the number of entries that the tally has read so far. Of a merged part, only the matches count.

@@ -88,6 +88,30 @@ func (s *Scanner) total(
 	if err != nil || complete.empty {
 		return building, err
 	}
+	done := false
+	if len(shards) > 1 && t.split == nil && len(t.ranges) <= fewRanges && !s.distant() { // a distant store would need more round trips
+		if done, err = t.scanMerged(ctx, s.Records); err != nil {
+			return false, err
+		}
+	}
+	if done {
+		err = s.addHeld(ctx, name, t)
+	} else {
+		err = s.tallyShards(ctx, name, shards, t)
+	}
+	if err != nil {
+		return false, err
+	}
+	after, err := s.readMarkers(ctx, name, complete.shards)
+	if err != nil {
+		return false, err
+	}
+	err = complete.confirm(after)
+	return err != nil, err
+}
+
+// tallyShards adds the entries of some shards to a tally, in parts.
+func (s *Scanner) tallyShards(ctx context.Context, name string, shards []uint32, t *Tally) error {
 	size := max(1, s.Shards/totalParts)
 	merges := s.distant()
 	if _, scattered := s.Records.(tallier); scattered && t.split != nil { // an owner adds up all shards of a request
@@ -101,26 +125,21 @@ func (s *Scanner) total(
 			later = shards[len(parts[0]):]
 		}
 		if err := s.tallyPart(ctx, t, parts[i], later...); err != nil {
-			return false, err
+			return err
 		}
 		if err := s.addHeld(ctx, name, t); err != nil {
-			return false, err
+			return err
 		}
 		// Merging takes a round trip too, so it pays only if many parts are left, and the first was small.
 		if i == 0 && merges && len(parts) > 3 && t.Examined() < int64(size*fewKeys/2) {
 			rest, err := s.mergeSmallShards(ctx, t, shards[size:], size)
 			if err != nil {
-				return false, err
+				return err
 			}
 			parts = append(parts[:1], rest...)
 		}
 	}
-	after, err := s.readMarkers(ctx, name, complete.shards)
-	if err != nil {
-		return false, err
-	}
-	err = complete.confirm(after)
-	return err != nil, err
+	return nil
 }
 
 // mergeSmallShards returns one part with all shards that have few entries, and parts of the given size with the others.

@@ -100,3 +100,44 @@ func TestOrderFollowsTheDefinitionOfItsIndex(t *testing.T) {
 		r.wantIn("C4", "")
 	})
 }
+
+// TestOrdersChangeNoTotal compares totals of all sizes with reads of each shard. One grain has equal values.
+func TestOrdersChangeNoTotal(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
+		store := &switchedStore{searchedStore: r.store}
+		r.Env.Store = store
+		r.Deploy(orders(invoiceLines))
+		for i := range 100 {
+			r.set(fmt.Sprint("k", i), invoiceIn(fmt.Sprint("c", i%10), fmt.Sprint(i, i+100, i+200)))
+		}
+		r.set("a", invoiceIn("twice", "5 5"))
+		bubble.Pass(time.Minute)
+		for _, test := range []struct {
+			part  grains.Index[order, rank]
+			small bool
+		}{
+			{byRank.Where("City", "=", "c3"), true},
+			{byRank.Where("City", "=", "none"), true},
+			{byRank.Where("City", "=", "twice"), true},
+			{byRank.Where("City", "in", []string{"c1", "c7"}).Where("Cents", ">", 150), true},
+			{byRank.Where("City", "<", "c8"), true},
+			{byRank.Where("City", "<", "c9"), false},
+			{byRank, false},
+		} {
+			totals := func() string {
+				count, countErr := test.part.Count(t.Context(), r)
+				groups, sumErr := test.part.SumBy(t.Context(), r, "Cents", "City")
+				return fmt.Sprint(count, countErr, groups, sumErr)
+			}
+			store.hidden.Store(true)
+			want := totals()
+			store.hidden.Store(false)
+			before := r.store.searches.Load()
+			got := totals()
+			if searches := r.store.searches.Load() - before; got != want || (searches < searchedShards) != test.small {
+				t.Errorf("got %s with %d searches, want %s", got, searches, want)
+			}
+		}
+	})
+}

@@ -180,3 +180,9 @@ func TestANodeHasItsOrdersFromTheFirstWrite(t *testing.T) {
 		}
 	})
 }
+
+// ScanKeys counts a search for each range of each shard.
+func (s *searchedStore) ScanKeys(ctx context.Context, shards []uint32, ranges []storage.KeyRange, found func(int, []byte)) error {
+	s.count(ctx, len(shards)*len(ranges))
+	return s.Store.ScanKeys(ctx, shards, ranges, found)
+}
