@@ -8,7 +8,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
-	"unsafe"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
@@ -267,7 +266,7 @@ func (s *Scanner) findChanges(ctx context.Context, name string, at place, limit 
 // numberedHit returns the hit for a position that has a number of 8 bytes in front of the key. It copies the position.
 func numberedHit(shard uint32, position []byte) hit {
 	own := bytes.Clone(position)
-	return hit{shard: shard, position: own, key: unsafe.String(&own[8], len(own)-8)}
+	return hit{shard: shard, position: own, key: string(own[8:])}
 }
 
 // readBacklogs gives the room of a page to a few of the shards that have further entries, and takes the hits of the others
