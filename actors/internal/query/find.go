@@ -63,6 +63,13 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 		reads = storage.Brief(ctx)
 		q.marksFinal = memo.mayMarkFinal()
 	}
+	if isolationOf(ctx) == nil { // a query method has its own limit, and must not wait while it has a snapshot
+		hasPlace, err := memo.pages.enter(ctx, s.Remote)
+		if err != nil {
+			return nil, false, err
+		}
+		defer memo.pages.leave(hasPlace)
+	}
 	var hits []*hit
 	var next []byte
 	runs := 0
@@ -81,6 +88,7 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 		return nil, building, err
 	}
 	cost.Results = len(hits)
+	memo.pages.note(hits)
 	out, err := s.respond(ctx, q, hits, next)
 	return out, false, err
 }

@@ -23,6 +23,7 @@ type memo struct {
 	kept atomic.Pointer[map[kind.Index]uint32]
 	// empty has the indexes in which KeptIndexes has found no value in either version. It may be nil.
 	empty atomic.Pointer[[]kind.Index]
+	pages pageLimiter
 	// unmarked is the number of pages that will still keep their snapshots to the end, because one was repeated.
 	unmarked atomic.Int32
 	// markers has the last marker of each shard, because decoding them would dominate a small query.
