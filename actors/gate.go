@@ -26,6 +26,7 @@ type gate struct {
 	activation *activation // the activation that the gate belongs to
 	// weight estimates the size of the next commit, in bytes.
 	weight int
+	limit  int // the weight at which the next commit is full
 	// inFlight is set while the shard waits for the store to finish a commit or to raise the
 	// epoch.
 	inFlight bool
@@ -113,21 +114,26 @@ func (gt *gate) auditGrains(a *audit) {
 func (gt *gate) init(s *shard, a *activation) {
 	gt.shard, gt.activation = s, a
 	gt.onNotes = gt.readNotes
+	share := s.rt.cfg.MemoryBudget / (commitCopies * int64(s.rt.store.Info().Shards))
+	gt.limit = int(min(max(share, smallCommit), commitBytes))
 }
 
 // Size limits of a commit. A commit takes all dirty states, because a session's results must be
 // committed together with the states that those operations changed. To bound the size of a commit,
-// no turn starts while the dirty states total commitBytes or more.
+// no turn starts while the dirty states total commitBytes or more. A node with little memory has a lower limit, because
+// all its shards can have a full commit at once.
 const (
-	commitBytes = 4 << 20
-	smallCommit = 256 << 10 // the largest commit that may be postponed, or share a buffer
+	// commitCopies is about how often the data of a commit is in memory.
+	commitCopies = 4
+	commitBytes  = 4 << 20
+	smallCommit  = 256 << 10 // the largest commit that may be postponed, or share a buffer
 	// recordOverhead is the number of bytes that a record costs in addition to its key and value.
 	// The number includes the records that reschedule a timer.
 	recordOverhead = record.Overhead
 )
 
 // full reports whether the next commit has reached its size limit.
-func (gt *gate) full() bool { return gt.weight >= commitBytes }
+func (gt *gate) full() bool { return gt.weight >= gt.limit }
 
 // busy reports whether the shard is waiting for the store to finish a commit or to raise the
 // epoch.
@@ -149,7 +155,7 @@ func (gt *gate) size() int { return gt.weight }
 func (gt *gate) charge(bytes int) { gt.weight += bytes }
 
 // fill makes the next commit count as full, so that no further turn starts before that commit does.
-func (gt *gate) fill() { gt.weight = max(gt.weight, commitBytes) }
+func (gt *gate) fill() { gt.weight = max(gt.weight, gt.limit) }
 
 // force makes the next commit happen even if it has no records.
 func (gt *gate) force() { gt.forced = true }
