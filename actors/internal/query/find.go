@@ -64,7 +64,7 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 		q.marksFinal = memo.mayMarkFinal()
 	}
 	if isolationOf(ctx) == nil { // a query method has its own limit, and must not wait while it has a snapshot
-		hasPlace, err := memo.pages.enter(ctx, s.Remote)
+		hasPlace, err := memo.pages.enter(ctx, int(in.GetLimit()), s.Remote)
 		if err != nil {
 			return nil, false, err
 		}

@@ -26,6 +26,14 @@ type Query struct {
 // cursor of the next page, which is empty after the last page. value is the reply to q.Get, or nil
 // if q.Get is nil or the state cannot be read.
 func (s *Scanner) List(ctx context.Context, k Kind, q *Query, found func(key string, value proto.Message)) (next string, err error) {
+	if isolationOf(ctx) == nil {
+		limiter := &s.memoOf(k.Name()).pages
+		hasPlace, err := limiter.enter(ctx, q.Most, s.Remote)
+		if err != nil {
+			return "", err
+		}
+		defer limiter.leave(hasPlace)
+	}
 	p, ok := s.pages.Get().(*page)
 	if !ok {
 		p = &page{chunks: make([]chunk, s.Shards)}

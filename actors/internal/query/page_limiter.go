@@ -9,6 +9,8 @@ import (
 )
 
 const (
+	// fewRows is the longest page that counts as small until one has proved large.
+	fewRows = 32
 	// largePageBytes is the size of the states from which a page is large.
 	largePageBytes = 256 << 10
 	// largeFor is how long a kind's pages count as large after one has been.
@@ -16,7 +18,7 @@ const (
 )
 
 // pageLimiter limits how many large pages of a kind are built at once, because a reply counts against the memory only
-// once it is complete. The size of a page is unknown beforehand, so the kind's recent pages decide.
+// once it is complete. The size of a page is unknown beforehand, so its number of rows and the kind's recent pages decide.
 type pageLimiter struct {
 	largeUntil atomic.Int64 // in Unix milliseconds, or 0
 	once       sync.Once
@@ -24,8 +26,8 @@ type pageLimiter struct {
 }
 
 // enter waits for a place if the page needs one. The caller must pass the first result to leave.
-func (l *pageLimiter) enter(ctx context.Context, isRemote bool) (hasPlace bool, _ error) {
-	if until := l.largeUntil.Load(); until == 0 || until < time.Now().UnixMilli() {
+func (l *pageLimiter) enter(ctx context.Context, rows int, isRemote bool) (hasPlace bool, _ error) {
+	if until := l.largeUntil.Load(); rows <= fewRows && (until == 0 || until < time.Now().UnixMilli()) {
 		return false, nil
 	}
 	l.once.Do(func() {
