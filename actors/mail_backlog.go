@@ -94,7 +94,7 @@ func (ml *mail) refuseBacklogged(g *grain, sent []kind.Message) error {
 	}
 	for i := range sent {
 		to, ok := rt.undelayedRecipient(&sent[i])
-		if !ok {
+		if !ok || to == g.storedAddress() { // a grain's messages to itself have their own limit
 			continue
 		}
 		switch backlog := rt.backlogAt(to); {

@@ -29,6 +29,7 @@ type inbox struct {
 	// sent itself; see mail_quota.go. The field "away" counts its messages in the outbox.
 	own, scheduled volume
 	away           messaging.Away
+	refused        volume // the part of "own" that has returned
 	// fed and fedBytes are the number and size of the messages here that belong to subscriptions.
 	fed, fedBytes int
 	// attempts is the number of attempts that the tasks in this inbox have in progress.
@@ -41,7 +42,7 @@ type inbox struct {
 	shedAt      int64      // the earliest time at which to look for stuck senders again
 
 	reported messaging.ReportedBacklog // the inbox's entry in sharedMail.backlogs
-	// movedAt is when a message last left the field messages, or that field was empty, by the shard's clock.
+	// movedAt is when a message last left the field messages, or that field had none that could run, by the shard's clock.
 	movedAt int64
 	reached int64       // the latest time at which a message that has left that field was sent
 	waits   *inboxWaits // nil unless something waits for room
@@ -92,6 +93,9 @@ func (ib *inbox) count(g *grain, msg *message, n int) {
 		ib.scheduled.add(msg.volume(), n)
 	} else if msg.sentBy(g) {
 		ib.own.add(msg.volume(), n)
+		if msg.GetRefusal() != nil {
+			ib.refused.add(msg.volume(), n)
+		}
 	}
 }
 
@@ -371,7 +375,7 @@ func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
 	s := ml.shard
 	ml.renumber(msg)
 	before := ib.weight()
-	if len(ib.messages) == 0 {
+	if n := len(ib.messages); n == 0 || (n == ib.failing.waiting.n && ib.failing.of(msg) == nil && ml.fullness(ib) < largeFullness) {
 		ib.movedAt = s.now()
 	}
 	ib.add(g, msg, min(msg.GetSentAtMs(), s.now()))

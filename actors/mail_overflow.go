@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/record"
 )
@@ -34,6 +35,9 @@ type overflow struct {
 	// that is read removes half a message. So senders continue at half the recipient's rate until it has caught up.
 	counted volume
 	resume  uint64 // where the first span begins that may be read, or 0
+	// recovered is set if a stuck sender's message has left since retriedAt; see retryStuck.
+	recovered bool
+	retriedAt int64
 	// A page waits for the grain's commits, of which there can be two. It covers the numbers up to requested.
 	commits   int
 	requested uint64
@@ -89,7 +93,9 @@ func (o *overflow) note(sp *span) {
 func (o *overflow) count(g *grain, msg *message, n int) {
 	if sp := o.senders[msg.sender()]; sp != nil && msg.mayOverflow(g) {
 		sp.inMemory += n
-		sp.stuck = sp.stuck && sp.inMemory > 0
+		if sp.stuck && sp.inMemory == 0 {
+			sp.stuck, o.recovered = false, true
+		}
 		o.note(sp)
 	}
 }
@@ -158,10 +164,10 @@ func (ml *mail) leaveInStore(g *grain, ib *inbox, msg *message) bool {
 }
 
 // stuckAt returns the time from which a whole inbox counts as stuck, unless it takes a message by then. A grain that
-// waits for another is never stuck.
+// waits for another is never stuck, and a pause does not count.
 func (ml *mail) stuckAt(ib *inbox) int64 {
-	if rt := ml.shard.rt; rt.gated && ib.waits.line() == nil {
-		return ib.movedAt + rt.cfg.Mail.Stuck.Milliseconds()
+	if rt := ml.shard.rt; rt.gated && ib.waits.line() == nil && !ml.shard.outbox.Paused() {
+		return max(ib.movedAt, ml.resumedAt) + rt.cfg.Mail.Stuck.Milliseconds()
 	}
 	return messaging.Never
 }
@@ -250,6 +256,23 @@ func (o *overflow) extendDown(sender keyID, from, created uint64) *span {
 	return sp
 }
 
+// retryStuck follows the success of a message that was stuck. The grain has probably been repaired, so the other failed
+// messages are retried at once. Their senders then share each page, instead of reading all pages one after another.
+func (ml *mail) retryStuck(g *grain, ib *inbox) {
+	s, o := ml.shard, ib.overflow
+	o.recovered = false
+	if s.now() < o.retriedAt+waitTimer {
+		return
+	}
+	o.retriedAt = s.now()
+	for _, msg := range ib.messages {
+		if sp := o.senders[msg.sender()]; sp != nil && sp.stuck && msg.GetFailures() > 0 && !crashes.Delayed(&msg.MessageRecord) && !crashes.Parked(&msg.MessageRecord) {
+			msg.NextAtMs = min(msg.GetNextAtMs(), s.now())
+			ml.markChanged(g, msg)
+		}
+	}
+}
+
 // refillIfDue requests the next page of the overflow once no older message can run.
 func (ml *mail) refillIfDue(g *grain, ib *inbox) {
 	s, o := ml.shard, ib.overflow
@@ -333,11 +356,15 @@ func (ml *mail) trimOverflow(g *grain, ib *inbox) {
 			delete(o.senders, sender)
 		}
 	}
-	first := uint64(math.MaxUint64)
+	first, anyCounts := uint64(math.MaxUint64), false
 	o.resume = 0
 	for sp := range o.spans {
 		o.note(sp)
 		first = min(first, sp.from)
+		anyCounts = anyCounts || !sp.stuck
+	}
+	if !anyCounts {
+		o.counted = volume{}
 	}
 	if mark := o.purge; mark != nil && first > mark.GetOriginNumber() {
 		o.purge, mark.gone = nil, true

@@ -40,6 +40,7 @@ func (t pauseTurn) turn(s *shard, _ *grain, c *call) {
 	}
 	pending, changed := s.outbox.SetPaused(t.paused)
 	if changed && !t.paused {
+		s.mail.resumedAt = s.now()
 		s.timers.Again() // a pause that was never stored ends immediately
 	}
 	s.gate.answerSwitch(flagsOf(pending), c)

@@ -264,6 +264,9 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 	case err == nil || refused != nil:
 		ml.remove(g, ib, msg)
 		ml.countDelivered(msg)
+		if ib.overflow != nil && ib.overflow.recovered {
+			ml.retryStuck(g, ib)
+		}
 		if msg.GetRepeat() != nil {
 			ml.endTick(g, ib, msg, refused)
 		} else if refused != nil {

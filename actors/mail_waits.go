@@ -29,6 +29,9 @@ const (
 	// transitMessages and transitBytes limit what the turns of a grain's messages may have in the outbox.
 	transitMessages = 4 * mailLimit
 	transitBytes    = 4 * mailBytes
+	// refusedMessages and refusedBytes limit the refused messages at a grain whose messages send further ones.
+	refusedMessages = 10 * mailLimit
+	refusedBytes    = 10 * mailBytes
 	// freeMessages is the number of messages that a grain may add to backlogs before it waits for one that is not full.
 	freeMessages = mailLimit / 4
 
@@ -45,6 +48,9 @@ const (
 
 // inTransit takes the place of a recipient if too many messages have yet to reach theirs.
 var inTransit kind.Address
+
+// refusals takes the place of a recipient if too many refused messages have returned, and have not been dealt with.
+var refusals = kind.Address{Key: "refusals"}
 
 // noRoom ends a turn that runs again once a recipient has room. It is no failure of the turn's message. The recipient is the
 // turn's own grain if that has too many messages and tasks of its own.
@@ -145,7 +151,8 @@ func (ml *mail) outrunsNode(ib *inbox, sent []kind.Message) bool {
 func (ml *mail) awaitedRecipient(g *grain, ib *inbox, sent []kind.Message) (_ kind.Address, found bool) {
 	s := ml.shard
 	transitIsFull := ml.transitIsFull(ib, 1) || ib.waits.find(inTransit) != nil
-	if !ml.mayWait() || (!transitIsFull && ib.waits == nil && !s.rt.mail.anyBacklog()) {
+	isRefused := ib.hasManyRefusals() && (ml.handling == nil || ml.handling.GetRefusal() == nil) // the handler of a refusal removes one
+	if !ml.mayWait() || (!transitIsFull && !isRefused && ib.waits == nil && !s.rt.mail.anyBacklog()) {
 		ib.added = 0
 		return kind.Address{}, false
 	}
@@ -154,6 +161,9 @@ func (ml *mail) awaitedRecipient(g *grain, ib *inbox, sent []kind.Message) (_ ki
 		to, ok := s.rt.undelayedRecipient(&sent[i])
 		if !ok || to == own {
 			continue
+		}
+		if isRefused {
+			return refusals, true
 		}
 		if transitIsFull && keyspace.Shard(to.Key, uint32(len(s.rt.shards))) != s.id {
 			return inTransit, true
@@ -168,6 +178,10 @@ func (ml *mail) awaitedRecipient(g *grain, ib *inbox, sent []kind.Message) (_ ki
 	}
 	ib.added += added
 	return kind.Address{}, false
+}
+
+func (ib *inbox) hasManyRefusals() bool {
+	return ib.refused.n >= refusedMessages || ib.refused.bytes >= refusedBytes
 }
 
 // transitIsFull reports whether g has a part of its limits in the outbox: all for 1, and half for 2. It leaves room in a
@@ -249,6 +263,8 @@ func (ml *mail) hasRoom(g *grain, ib *inbox, w *roomWait) bool {
 	case inTransit:
 		ml.settle()
 		return !ml.transitIsFull(ib, 2) && !ml.outboxIsFull() && (!w.isLocal || ib.away.Messages < mailLimit/2)
+	case refusals:
+		return !ib.hasManyRefusals()
 	case own:
 		return !ib.own.reachesMailLimit(nil)
 	}

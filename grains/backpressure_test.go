@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
@@ -61,10 +62,15 @@ const (
 	flowItems = 200 * flowChunk
 	// stageRoom is more than a stage can hold, including the items in transit.
 	stageRoom = 7000
+	// A forwarder refuses the items for refusingStage.
+	refusingStage = "nobody"
 )
 
 func (in flowItem) pass(t grains.AnyTurn) (int, error) {
 	to, method := in.Route[0], takeItem
+	if to == refusingStage {
+		return 0, failure.Refusal("NO")
+	}
 	in.Route = in.Route[1:]
 	if len(in.Route) > 0 {
 		method = map[bool]grains.WriteMethod[flowItem, int]{false: passItem, true: passSlowly}[in.Slow]
@@ -376,5 +382,17 @@ func TestManyFailingSendersAreRetried(t *testing.T) {
 			t.Errorf("%d items of the innocent sender have arrived", n)
 		}
 		p.wantAll(sink, sources*each+flowChunk)
+	})
+}
+
+func TestLoopWaitsForItsUnhandledRefusals(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(*testing.T) *faultstore.Store { return slowStore() }, func(t *testing.T, store *faultstore.Store) {
+		p, source := newPipelinesWith(t, actors.Config{Store: store}, nil), keyIn(0, "source")
+		p.start(source, flow{Total: flowItems, Route: []string{keyIn(0, "middle"), refusingStage}})
+		bubble.Pass(5 * time.Second)
+		if n := p.show(source).Sent; n < 10_000 || n > 11_000 {
+			t.Errorf("the source has sent %d items", n)
+		}
 	})
 }

@@ -224,3 +224,69 @@ func TestOverflowKeepsTheOrder(t *testing.T) {
 		})
 	}
 }
+
+// TestRepairedSenderLeavesNothingCounted has a second sender that stays stuck, so the overflow does not end.
+func TestRepairedSenderLeavesNothingCounted(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(*testing.T) *faultstore.Store { return slowStore() }, func(t *testing.T, store *faultstore.Store) {
+		const items = 10 * flowChunk
+		first, second, sink := &brokenSink{source: keyIn(0, "first")}, &brokenSink{source: keyIn(0, "second")}, keyIn(0, "sink")
+		p := newPipelinesWith(t, actors.Config{Store: store, Mail: quickOverflow}, func(in flowItem) error { return errors.Join(first.consume(in), second.consume(in)) })
+		p.start(first.source, flow{Total: items, Route: []string{sink}, Delay: time.Second})
+		p.start(second.source, flow{Total: 3 * items, Route: []string{sink}, Delay: time.Second})
+		bubble.Pass(5 * quickOverflow.Stuck)
+		first.repaired.Store(true)
+		for p.show(sink).Got == 0 {
+			bubble.Pass(time.Millisecond)
+		}
+		p.start(first.source, flow{Total: 3 * items, Route: []string{sink}, Delay: time.Millisecond})
+		p.wantAll(sink, 3*items)
+		if all, _ := p.rt.Backlogs(1); len(all) != 1 || all[0].Messages > flowChunk {
+			t.Errorf("the backlogs are %+v", all)
+		}
+	})
+}
+
+func TestFirstSuccessRetriesAllStuckSenders(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(*testing.T) *faultstore.Store { return slowStore() }, func(t *testing.T, store *faultstore.Store) {
+		const sources = 5
+		var repaired atomic.Bool
+		sink := keyIn(0, "sink")
+		p := newPipelinesWith(t, actors.Config{Store: store, Mail: quickOverflow}, func(flowItem) error {
+			if repaired.Load() {
+				return nil
+			}
+			return errBroken
+		})
+		for i := range sources {
+			p.start(fmt.Sprint("source", i), flow{Total: flowChunk, Route: []string{sink}, Delay: time.Second})
+		}
+		bubble.Pass(time.Minute)
+		repaired.Store(true)
+		if err := p.ask(invoke.GrainRetry, sink, strconv.Quote(p.messages("Stage", sink)[0].ID)); err != nil {
+			t.Fatal(err)
+		}
+		bubble.Pass(time.Second)
+		if n := p.show(sink).Got; n != sources*flowChunk {
+			t.Errorf("%d items have arrived", n)
+		}
+	})
+}
+
+func TestPauseMakesNoGrainStuck(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(*testing.T) *faultstore.Store { return slowStore() }, func(t *testing.T, store *faultstore.Store) {
+		source, sink := keyIn(0, "source"), keyIn(0, "sink")
+		p := newPipelinesWith(t, actors.Config{Store: store, Mail: quickOverflow}, new(sluggish).consume)
+		p.start(source, flow{Total: flowItems, Route: []string{sink}})
+		bubble.Pass(time.Second)
+		p.pause()
+		bubble.Pass(2 * quickOverflow.Stuck)
+		p.resume()
+		bubble.Pass(time.Second)
+		if n := p.show(source).Sent; n > 2*quickOverflow.Inbox || strings.Contains(p.log.String(), "WARN") {
+			t.Errorf("the source has sent %d items, and the log is:\n%s", n, &p.log)
+		}
+	})
+}

@@ -455,7 +455,7 @@ var (
 	})
 
 	GrainBacklog = alerting(Condition{
-		Remedy: `"quern grain show" lists the messages. Make the grain's handler faster, or spread the messages over more keys.`,
+		Remedy: `"quern grain show" lists the messages. If they fail, fix the cause. Otherwise make the grain's handler faster, or spread the messages over more keys.`,
 		Alert: Alert{
 			Name:        "QuernGrainBacklog",
 			Expr:        "quern_shard_backlogged_grains > 0",
