@@ -106,12 +106,12 @@ func TestChainRestsOnlyBesideCalls(t *testing.T) {
 	for name, calls := range map[string]bool{"alone": false, "beside a call": true} {
 		bubble.Subtest(t, name, func(t *testing.T) {
 			const length = 5000
-			var r *rig
+			halfway := make(chan struct{})
 			turns, took, began := 0, make(chan time.Duration, 1), time.Now()
 			s := &stepper{steps: steps{"start": sends("tick"), "tick": func(t *grains.Turn) error {
 				turns++
 				if turns == length/2 && calls {
-					go r.run("neighbour", "call")
+					close(halfway)
 					time.Sleep(time.Nanosecond) // until the call has arrived
 				}
 				if turns < length {
@@ -121,8 +121,12 @@ func TestChainRestsOnlyBesideCalls(t *testing.T) {
 				}
 				return nil
 			}}}
-			r = newRigWith(t, actors.Config{Store: newStore(), Mail: actors.MailLimits{Chain: 500}}, s.kind())
+			r := newRigWith(t, actors.Config{Store: newStore(), Mail: actors.MailLimits{Chain: 500}}, s.kind())
 			r.run("wild", "start")
+			if calls {
+				<-halfway
+				r.run("neighbour", "call")
+			}
 			if took := <-took; (took >= time.Millisecond) != calls {
 				t.Errorf("the chain has rested for %v", took)
 			}

@@ -196,7 +196,7 @@ func streamLimitsItsQueries(t *testing.T, openStream streamOpener) {
 	send(wire.MaxQueries+1, "small")
 	awaitReplies(t, k, 1, "LIMIT")
 	k.send(operations(&quernv1.StreamOperation{})) // ends the stream, which must stop the queries
-	k.reason()
+	_ = k.reason()
 	for range wire.MaxQueries {
 		<-b.ended
 	}

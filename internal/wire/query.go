@@ -5,6 +5,8 @@ package wire
 const (
 	// MaxQueries is the number of queries that a stream may have in flight.
 	MaxQueries = 256
-	// MaxQueryRequest and MaxQueryReply are the sizes of the largest encoded messages.
-	MaxQueryRequest, MaxQueryReply = 16 << 10, 128 << 10
+	// MaxQueryRequest is the size of the largest encoded request.
+	MaxQueryRequest = 16 << 10
+	// MaxQueryReply is the size of the largest encoded reply.
+	MaxQueryReply = 128 << 10
 )

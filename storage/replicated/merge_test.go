@@ -31,7 +31,7 @@ func merges(t *testing.T, d *dirDisk, model *memDisk) bool {
 			for key, want := range records {
 				var value []byte
 				err := d.Read(ctx, uint32(shard), [][]byte{[]byte(key)}, func(_ int, found []byte) { value = slices.Clone(found) })
-				if err != nil || string(value) != string(want) {
+				if err != nil || string(value) != want {
 					t.Fatalf("%s has the value %q, %v; want %q", key, value, err, want)
 				}
 			}

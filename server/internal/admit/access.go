@@ -16,8 +16,8 @@ import (
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
-	"github.com/quern-io/quern/server/internal/listen"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/listen"
 )
 
 // Every entry point consults package access before doing any work. The entry point passes the
