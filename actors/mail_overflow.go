@@ -379,7 +379,10 @@ func (ml *mail) trimOverflow(g *grain, ib *inbox) {
 // purge stores a mark, and their pages are deleted instead of being run.
 func (ml *mail) purgeOverflow(g *grain, ib *inbox, upTo uint64) {
 	o, at := ib.overflow, g.address()
-	if o.purge == nil {
+	if i := slices.IndexFunc(ib.changed, func(msg *message) bool { return msg.number == record.PurgedMessages }); i >= 0 {
+		o.purge = ib.changed[i] // a commit must not both delete and write the mark
+		o.purge.gone = false
+	} else if o.purge == nil {
 		o.purge = &message{number: record.PurgedMessages}
 	}
 	record.MarkPurgedMessages(&o.purge.MessageRecord, at.kind, at.key, upTo)
