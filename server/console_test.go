@@ -11,7 +11,10 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
@@ -31,6 +34,7 @@ type page struct {
 	code   int
 	header http.Header
 	body   []byte
+	closes bool // the server closes the connection
 }
 
 // get sends a request as a browser would. The headers are given as alternating names and
@@ -53,7 +57,21 @@ func get(t *testing.T, s *server.Server, path string, headers ...string) page {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return page{response.StatusCode, response.Header, body}
+	return page{response.StatusCode, response.Header, body, response.Close}
+}
+
+// TestConsoleOfUnreadyNode checks that a node that sends its clients away lets a browser load the console.
+func TestConsoleOfUnreadyNode(t *testing.T) {
+	t.Parallel()
+	b := new(fake)
+	b.ready.Store(failure.New(failure.StoreUnavailable, "no majority"))
+	s := start(t, member{b})
+	poll.Within(t, time.Minute, "the node closes connections", func() bool { return get(t, s, "/healthz").closes })
+	for _, path := range []string{"/console/", "/console/main.js", "/quern.js"} {
+		if p := get(t, s, path); p.code != http.StatusOK || p.closes {
+			t.Errorf("%s: got the status %d, and closes is %t", path, p.code, p.closes)
+		}
+	}
 }
 
 // TestConsoleFiles checks that browsers can fetch every file of the console. They must not be

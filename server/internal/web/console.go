@@ -58,6 +58,11 @@ func (rt *Routes) addConsole(s *Site) {
 	rt.mux.HandleFunc("GET /console", redirectToConsole)
 }
 
+// IsForConsole reports whether a request asks for the console's activity report, or for a file that the console loads.
+func IsForConsole(r *http.Request) bool {
+	return strings.HasPrefix(r.URL.Path, consolePath) || r.URL.Path == modulePath
+}
+
 // redirectToConsole sends a relative location, unlike http.Redirect, because a proxy may have removed a prefix.
 func redirectToConsole(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {

@@ -17,8 +17,10 @@ var (
 	moduleTypes []byte
 )
 
+const modulePath = "/quern.js"
+
 func (rt *Routes) addModule() {
-	rt.mux.Handle("GET /quern.js", staticFile(moduleCode, "text/javascript; charset=utf-8"))
+	rt.mux.Handle("GET "+modulePath, staticFile(moduleCode, "text/javascript; charset=utf-8"))
 	rt.mux.Handle("GET /quern.d.ts", staticFile(moduleTypes, "text/plain; charset=utf-8"))
 }
 
