@@ -217,6 +217,22 @@ func TestDashboardAcrossKills(t *testing.T) {
 	bob.Open("about:blank")
 	alice.Shows("#presence", `^1 watching\s+You$`)
 	checkEventSource(alice)
+	checkReload(alice)
+}
+
+// checkReload checks that an order without a reply keeps its ID across a reload.
+func checkReload(v visitor) {
+	v.Helper()
+	const send = `() => new Promise((sent) => {
+		window.fetch = (url) => new Promise(() => String(url).includes("/Place") && sent(String(url)));
+		order.click();
+	})`
+	first := v.Run(send)
+	v.Call("Page.reload", nil)
+	v.Shows("#note", "may have worked")
+	if second := v.Run(send); second != first {
+		v.Errorf("the page has sent %s, and then %s", first, second)
+	}
 }
 
 // checkEventSource checks how the browser treats streams other than the one that the page uses.

@@ -17,27 +17,34 @@ function followDeliveries() {
   });
 }
 
-// An order keeps its ID until its outcome is known, so a second click or a retry cannot place it twice.
-let unsettled;
+// An order keeps its ID until its outcome is known, so a second click, a retry or a reload cannot place it twice.
+let unsettled = JSON.parse(sessionStorage.getItem("unsettled"));
 let isOrdering = false;
+const keep = () => sessionStorage.setItem("unsettled", JSON.stringify(unsettled));
+const drawButton = () => ($("order").textContent = unsettled ? "Try again" : "Order a delivery");
+
+drawButton();
+if (unsettled) report({ outcome: "unknown" });
 
 async function order(click, x, y) {
   if (isOrdering || click.detail > 1) return; // a double click is one order
   const corner = (meters, size) => Math.min(Math.max(Math.round(meters / block) * block, block), size - block);
-  const isRetry = unsettled !== undefined;
+  const isRetry = unsettled !== null;
   unsettled ??= { id: crypto.getRandomValues(new Uint32Array(4)).join("-"), to: { X: corner(x, width), Y: corner(y, height) } };
+  keep();
   isOrdering = true;
   note("Ordering…");
   try {
     await api.call("/Order/Place", unsettled.id, unsettled.to, { idempotencyKey: unsettled.id });
-    unsettled = undefined;
+    unsettled = null;
     note("Your order is on the map.");
   } catch (error) {
-    if (error.refusal || (error.outcome !== "unknown" && !isRetry)) unsettled = undefined;
+    if (error.refusal || (error.outcome !== "unknown" && !isRetry)) unsettled = null;
     report(error);
   }
+  keep();
   isOrdering = false;
-  $("order").textContent = unsettled ? "Try again" : "Order a delivery";
+  drawButton();
 }
 
 function cancel(id) {

@@ -3,6 +3,7 @@
 package console
 
 import (
+	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/browser"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 )
 
 // TestOneIntentionIsOneWrite repeats clicks, and loses replies.
@@ -24,6 +26,10 @@ func TestOneIntentionIsOneWrite(t *testing.T) {
 			b.choose("method", "Deposit")
 			b.Fill("[name=request]", cents)
 		}
+
+		enter("{1")
+		b.Use("Call")
+		b.Shows(".said", "^The request is not valid JSON")
 
 		hold, release := holdReplies(t)
 		net.disturb("/Deposit", hold)
@@ -68,6 +74,7 @@ func TestOneIntentionIsOneWrite(t *testing.T) {
 		}
 
 		b.openKey("counter", "hits")
+		b.Shows("#absent", "counter that is 0")
 		net.disturb("/Add", loseReply)
 		b.Fill("[name=delta]", "5")
 		b.Click("Add", 1)
@@ -87,6 +94,17 @@ func TestOneIntentionIsOneWrite(t *testing.T) {
 		b.Shows("main", `^Saved.*Version \d`)
 		b.Use("Save")
 		b.Shows(".said", `^Saved\.\s+This was already done`)
+
+		// After a reload, the same text makes another request, because the entry has another version.
+		net.disturb("/CompareAndSwap", loseReply)
+		b.Fill("textarea", "twice")
+		b.Use("Save")
+		b.Shows(".said", "^Saving the entry may have been applied")
+		net.disturb("", nil)
+		b.Call("Page.reload", nil)
+		b.Shows("main", `It is safe to enter.*Version \d`)
+		b.Use("Save")
+		b.Shows(".said", "^The earlier attempt has reached the node")
 	})
 }
 
@@ -143,11 +161,63 @@ func TestStarterPage(t *testing.T) {
 	b.Fill("input", "soup ")
 	b.Use("Vote")
 	b.Shows("#outcome", "may have been counted")
+	b.Fill("input", "salad")
+	b.Shows("button", "^Vote$")
 	net.disturb("", nil)
+	b.Call("Page.reload", nil)
+	b.Shows("#outcome", "may have been counted")
 	b.Use("Try again")
 	b.Shows("#outcome", "Thank you")
 	b.Fill("input", odd+strings.Repeat("m", 30))
 	b.Use("Vote")
 	b.Shows("ul", `^soup\s+2\s+`+oddText+`m+\s+1$`)
 	b.auditAccessibility("poll")
+}
+
+// TestLoginPage types into the login example's page while its note changes.
+func TestLoginPage(t *testing.T) {
+	t.Parallel()
+	save, read := grains.Write[string, struct{}]("Note", "Save"), grains.Read[struct{}, string]("Note", "Read")
+	n := openNodes(t, quern.Config{Shards: 2, Kinds: []*grains.Kind{grains.New("Note",
+		grains.OnRead(read, func(note *string, _ *grains.View, _ struct{}) (string, error) { return *note, nil }),
+		grains.OnWrite(save, func(note *string, _ *grains.Turn, text string) (struct{}, error) {
+			*note = text
+			return struct{}{}, nil
+		}))}})[0]
+	mux := http.NewServeMux()
+	mux.Handle("/api/", http.StripPrefix("/api", n.Web(save.Allow(grains.Anyone), read.Allow(grains.Anyone))))
+	mux.HandleFunc("/me", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, `"ann"`) })
+	mux.Handle("/", http.FileServer(http.Dir("../../../examples/login/page")))
+	net, b := newNetwork(t, mux), newPage(t)
+	b.Open(net.URL)
+	typed := func() string { return b.Run(`() => document.querySelector("input")?.value`) }
+	saveElsewhere := func(text string) {
+		t.Helper()
+		_, err := save.Call(t.Context(), n, "ann", text)
+		must(t, err)
+		poll.Within(t, patience, "the page shows "+text, func() bool { return typed() == text })
+	}
+	saveElsewhere("milk")
+
+	hold, release := holdReplies(t)
+	net.disturb("/Save", hold)
+	b.Fill("input", "milk, eggs")
+	b.Use("Save")
+	b.Shows("p", "Saving")
+	b.Fill("input", "milk, eggs, tea")
+	release()
+	poll.Within(t, patience, "the page has got the saved text", func() bool {
+		return b.Run(`() => document.querySelector("input").defaultValue`) == "milk, eggs"
+	})
+	if got := typed(); got != "milk, eggs, tea" {
+		t.Errorf("the field has %q", got)
+	}
+	b.lacks("Saved")
+	b.Use("Save")
+	b.Shows("p", "Saved")
+	b.Fill("input", "milk")
+	b.lacks("Saved")
+	b.Use("Save")
+	b.Shows("p", "Saved")
+	saveElsewhere("bread")
 }

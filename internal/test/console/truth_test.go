@@ -5,6 +5,7 @@ package console
 import (
 	"crypto/sha256"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -118,6 +119,14 @@ func TestSigningIn(t *testing.T) {
 		b.Shows("dialog", "^$")
 		b.lacks("Sign out")
 	}
+	net.disturb("KindService/List", func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+		_, _ = io.WriteString(w, `{"kinds": []}`)
+	})
+	if b.Run(`async () => { const api = await import("./api.js"); return api.signIn("of-support").finally(api.signOut); }`) != "true" {
+		t.Error("a node without an access file has made a token wrong")
+	}
+	net.disturb("", nil)
+	b.Shows("h1", "Sign in to see this page")
 	b.signIn(" of-support ")
 	b.Shows("#user", `Signed in as\s+support`)
 	b.Shows("#messages", "refused")

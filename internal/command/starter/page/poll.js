@@ -33,28 +33,41 @@ function draw() {
   }));
 }
 
-// A vote keeps its idempotency key until its outcome is known. So it counts once, even if the node crashes and the user tries again.
-const unsettled = new Map(); // by answer
+// A vote keeps its idempotency key until its outcome is known. So it counts once, even if the node crashes,
+// and the user reloads the page and tries again.
+const unsettled = new Map(JSON.parse(sessionStorage.getItem("unsettled"))); // by answer
+const keep = () => sessionStorage.setItem("unsettled", JSON.stringify([...unsettled]));
 
+function drawForm(text) {
+  const isRetry = unsettled.has(input.value.trim());
+  outcome.textContent = isRetry ? "Your vote may have been counted. It is safe to try again: it counts only once." : text;
+  button.textContent = isRetry ? "Try again" : "Vote";
+}
+
+input.value = [...unsettled.keys()].at(-1) ?? "";
+drawForm("");
+input.oninput = () => drawForm("");
 button.onclick = (click) => click.detail < 2; // a double click is one vote
 
 form.onsubmit = async (event) => {
   event.preventDefault();
   if (input.readOnly) return;
   const answer = input.value.trim();
-  const idempotencyKey = unsettled.get(answer) ?? crypto.getRandomValues(new Uint32Array(4)).join("-");
+  const isRetry = unsettled.has(answer);
+  if (!isRetry) unsettled.set(answer, crypto.getRandomValues(new Uint32Array(4)).join("-"));
+  keep();
   input.readOnly = true;
   outcome.textContent = "Voting …";
   try {
-    await api.call("/Poll/Vote", "lunch", answer, { idempotencyKey });
+    await api.call("/Poll/Vote", "lunch", answer, { idempotencyKey: unsettled.get(answer) });
     unsettled.delete(answer);
     form.reset();
-    outcome.textContent = "Thank you.";
+    drawForm("Thank you.");
   } catch (error) {
-    if (error.outcome === "unknown") unsettled.set(answer, idempotencyKey);
-    if (error.refusal) unsettled.delete(answer);
-    outcome.textContent = unsettled.has(answer) ? "Your vote may have been counted. It is safe to try again: it counts only once." : `Sorry, ${error.message}.`;
+    // Only a refusal also answers for an earlier attempt.
+    if (error.refusal || (error.outcome !== "unknown" && !isRetry)) unsettled.delete(answer);
+    drawForm(`Sorry, ${error.message}.`);
   }
+  keep();
   input.readOnly = false;
-  button.textContent = unsettled.has(answer) ? "Try again" : "Vote";
 };

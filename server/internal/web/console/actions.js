@@ -83,6 +83,8 @@ addEventListener("click", (event) => {
   event.stopPropagation();
 }, { capture: true });
 
+const alreadyReceived = { phase: "done", tone: "dim", text: "The earlier attempt has reached the node, so this one has changed nothing. Check the result on this page." };
+
 async function attempt(action) {
   const wasUnknown = action.phase === "unknown";
   action.phase = "running";
@@ -95,6 +97,8 @@ async function attempt(action) {
     const mayHaveRun = error.outcome === "unknown" || (wasUnknown && error instanceof QuernError && error.reason !== "REFUSED");
     action.text = errorText(error);
     action.phase = mayHaveRun && !action.change.reads ? "unknown" : "failed";
+    // After a reload, an equal change can have another request, such as one with a newer version.
+    if (wasUnknown && error.reason === "ID_REUSED") Object.assign(action, alreadyReceived);
   }
   changed();
   events.dispatchEvent(new Event("end"));
@@ -103,7 +107,7 @@ async function attempt(action) {
 
 const tones = { running: "busy", unknown: "warn", done: "good", failed: "bad" };
 
-const toneOf = ({ phase, change }) => (phase === "done" && change.starts ? "dim" : tones[phase]);
+const toneOf = ({ phase, change, tone }) => tone ?? (phase === "done" && change.starts ? "dim" : tones[phase]);
 
 function content(action) {
   const { title, phase, text, send, change, resubmitted } = action;

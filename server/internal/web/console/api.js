@@ -9,10 +9,10 @@ export const signedIn = () => sessionStorage.getItem(tokenName) !== null;
 
 export const signOut = () => sessionStorage.removeItem(tokenName);
 
-// signIn keeps a token if it belongs to a user, and reports whether it does.
+// signIn keeps a token unless it is wrong, and reports whether it has kept it. A node without an access file cannot tell.
 export async function signIn(token) {
   if (!/^[ -~]+$/.test(token)) return false; // a header cannot carry it
-  const isValid = await read("../quern.v1.KindService/List", {}, { token }).then(({ caller }) => Boolean(caller?.user), (error) => {
+  const isValid = await read("../quern.v1.KindService/List", {}, { token }).then(({ caller }) => !caller || Boolean(caller.user), (error) => {
     if (!isDenied(error)) throw error;
     return error.status === 403; // the user has no rights
   });

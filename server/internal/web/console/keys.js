@@ -143,7 +143,8 @@ export function key(of, declared, hasHistory, show) {
   return [
     top({ note }),
     h("section", {}, cardTitle("State", hasHistory && id.kind !== "lock" && historyLink(id, "History")),
-      h("p", { id: "absent", class: "notice warn" }, absent && "Nothing is stored under this key. Check its spelling: a key is stored after its first write."),
+      h("p", { id: "absent", class: "notice warn" }, absent && ["Nothing is stored under this key. ",
+        state.counter ? "A counter that is 0 is not stored." : "Check its spelling: a key is stored after its first write."]),
       stateOf({ ...id, state, absent, mayWrite })),
     state.collections?.length > 0 ? collections(id, state.collections) : noCard(),
     entries && entryPage(id, of, entries),
@@ -233,12 +234,20 @@ function lockState({ key }, { held, permits, holds, waiters, holders, queue }) {
 // A kind does not declare which of its methods destroy something, so the words of their names must tell.
 const destructive = /\b(abort|cancel|clear|close|delete|destroy|discard|drop|erase|forget|interrupt|leave|purge|remove|reset|revoke|terminate|truncate|wipe)\b/;
 
+function requestOf(text) {
+  try {
+    return text ? exact(text) : undefined;
+  } catch (error) {
+    throw error instanceof SyntaxError ? new Error(`The request is not valid JSON (${error.message}). A text needs double quotes.`) : error;
+  }
+}
+
 function callMethod({ kind, key }, method, text, reads) {
   const explanation = ["The method may destroy data or work of ", name(kind), " ", name(key), ". That cannot be undone."];
   return (reads ? act : submit)({
     title: method, of: [kind, key, pretty(text)], reads, repeats: !reads,
     confirm: () => reads || !destructive.test(wordsOf(method)) || ask(["Call ", name(method), "?"], explanation, `Call ${method}`, [], "Back"),
-    run: async (once) => `${method} returned ${JSON.stringify(await invoke(kind, method, key, text ? exact(text) : undefined, once))}`,
+    run: async (once) => `${method} returned ${JSON.stringify(await invoke(kind, method, key, requestOf(text), once))}`,
   });
 }
 
