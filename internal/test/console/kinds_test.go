@@ -112,7 +112,7 @@ func TestKindsPage(t *testing.T) {
 	b.Shows("#methods tbody", `^Cart\s+ApplyCoupon\s[^A-Z]*% of recent calls[^A-Z]*Cart\s+CheckOut\s[^\n]* ms\s`)
 	b.Shows("#kinds tbody", `Stock\s.*Restock`)
 	b.audit("kinds")
-	b.picture("console-kinds", browser.Screen{Width: laptop.Width, Height: 508, Scheme: "light"})
+	b.picture("console-kinds", browser.Screen{Width: laptop.Width, Height: 526, Scheme: "light"})
 	b.Use("Calls/s")
 	b.Shows("#methods tbody", `^Cart\s+Total\s[^\n]*\s+Cart\s+Add\s`)
 	b.Use("Calls/s")
