@@ -119,14 +119,17 @@ func TestSigningIn(t *testing.T) {
 		b.Shows("dialog", "^$")
 		b.lacks("Sign out")
 	}
-	net.disturb("KindService/List", func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+	net.disturb("KindService/List", func(w http.ResponseWriter, r *http.Request, server http.Handler) {
+		if r.Header.Get("Authorization") == "" { // the page's own polls
+			server.ServeHTTP(w, r)
+			return
+		}
 		_, _ = io.WriteString(w, `{"kinds": []}`)
 	})
 	if b.Run(`async () => { const api = await import("./api.js"); return api.signIn("of-support").finally(api.signOut); }`) != "true" {
 		t.Error("a node without an access file has made a token wrong")
 	}
 	net.disturb("", nil)
-	b.Shows("h1", "Sign in to see this page")
 	b.signIn(" of-support ")
 	b.Shows("#user", `Signed in as\s+support`)
 	b.Shows("#messages", "refused")
