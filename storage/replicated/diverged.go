@@ -37,7 +37,7 @@ func (c *core) checkLeader(m *raftpb.Message) error {
 			theirs = entryID{e.GetIndex(), e.GetTerm()}
 		}
 		return c.checkEntry(theirs, m.GetTerm())
-	case raftpb.MsgReadIndexResp: // the leader's last committed entry is of its own term; see knowsCommitted
+	case raftpb.MsgReadIndexResp: // the leader's last committed entry is of its own term; see barrier
 		return c.checkEntry(entryID{m.GetIndex(), m.GetTerm()}, m.GetTerm())
 	case raftpb.MsgSnap:
 		meta := m.GetSnapshot().GetMetadata()

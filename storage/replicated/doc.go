@@ -102,12 +102,7 @@
 //
 // Confirm always waits for a barrier. A read also waits for a barrier, unless this process was the
 // last to raise the shard's epoch. With CatchUp, the many reads of a list or an export share one
-// barrier.
-//
-// A barrier first asks the leader for its commit index (ReadIndex, Raft thesis 6.4). The leader
-// responds once it has applied an entry of its own term and has confirmed that a majority still
-// follows it. The call then waits until the local copy has reached that index. One request is in
-// flight at a time, and serves all calls that arrived before that request was sent.
+// barrier, and so do all calls that arrive together. The type barrier has the protocol, and why it is safe.
 //
 // # Connections
 //

@@ -42,6 +42,7 @@ func (c *core) lead(term, leader uint64) {
 	c.membership.filledAt, c.membership.proposed = nil, 0
 	c.heard, c.since = map[uint64]int64{}, c.age
 	c.room.short, c.owed = map[uint64]bool{}, map[uint64]uint64{}
+	clear(c.withheld)
 	c.room.full.Store(false)
 	clear(c.pacing.asked)
 	c.pacing.agreed = 0
@@ -53,9 +54,7 @@ func (c *core) lead(term, leader uint64) {
 		if term != c.proposals.term {
 			c.proposals.begin(term)
 		}
-		if len(c.barriers.asked) > 0 {
-			c.barriers.askAgain(c.raw)
-		}
+		c.barriers.askAgain(c.raw)
 	}
 	c.term, c.leader = term, leader
 	c.holds.lead(c)

@@ -22,6 +22,8 @@ func TestPlantedBugs(t *testing.T) {
 		{"proposed too soon", 3, proposedTooSoon, "counts at"},
 		{"empty directory that votes", 3, emptyDirVotes, ""},
 		{"barrier of a new leader", 1, staleBarrier, "a barrier"},
+		{"barrier joined after its request", 3, joinedLate, "a barrier passes"},
+		{"barrier without a majority of five", 5, noMajority, "a barrier passes"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			for seed := range uint64(3000) {

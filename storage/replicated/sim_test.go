@@ -37,15 +37,19 @@ type sim struct {
 	members []*simMember
 	flying  []*simMessage
 	// This map marks the replicas on one side of a network partition.
-	apart  map[uint64]bool
-	owners [simShards]*simOwner
-	reader simReader
-	truth  [simShards]simTruth
+	apart   map[uint64]bool
+	owners  [simShards]*simOwner
+	readers []simReader
+	truth   [simShards]simTruth
 	// This map records the entry at each index, as seen by the first replica that applied the
 	// entry.
 	log map[uint64]string
 	// This map holds the index of each proposal that was applied.
 	numbered map[header]uint64
+	// committed is the highest commit index that any replica has had.
+	committed uint64
+	// freezes stops the clock of a leader behind the partition, so that it stays in office beside its successor.
+	freezes  bool
 	acked    int
 	wrong    string
 	origins  uint64
@@ -64,6 +68,8 @@ const (
 	proposedTooSoon // a proposal goes to a new leader while its old copy can still commit
 	emptyDirVotes
 	staleBarrier // the leader responds before it knows the commit index
+	joinedLate   // a reader joins a barrier whose request has been sent
+	noMajority   // the leader responds at once to a follower with which it is no majority
 )
 
 type simMember struct {
@@ -96,7 +102,9 @@ type simReader struct {
 	core    *core
 	shard   uint32
 	barrier *barrier
-	began   simTruth // what had been acknowledged when the barrier began
+	// These fields say what had been acknowledged and committed when the reader joined the barrier.
+	began     simTruth
+	committed uint64
 }
 
 // simTruth records what callers have been told about a shard.
@@ -111,6 +119,7 @@ func newSim(seed uint64, n int, p plant) *sim {
 		lastID: uint64(n), rng: rand.New(rand.NewPCG(seed, 2)), plant: p, apart: map[uint64]bool{},
 		log: map[uint64]string{}, numbered: map[header]uint64{},
 	}
+	s.freezes = s.rng.IntN(2) == 0
 	voters := []uint64{1, 2, 3, 4, 5}[:n:n]
 	for _, id := range voters {
 		s.members = append(s.members, &simMember{disk: newMemDisk(identity{[16]byte{1}, id, simShards}, voters...)})
@@ -203,6 +212,8 @@ func (s *sim) flush(m *simMember) {
 		s.send(m, out)
 	}
 	m.core.messages = nil
+	s.committed = max(s.committed, m.core.raw.BasicStatus().GetCommit())
+	s.readers = slices.DeleteFunc(s.readers, s.finished)
 }
 
 func (s *sim) send(m *simMember, out *raftpb.Message) {
@@ -277,6 +288,10 @@ func (s *sim) deliver(loss int) {
 			if f.GetType() == raftpb.MsgProp {
 				f.Index = new(uint64(1))
 			}
+		}
+		if now := m.core.raw.BasicStatus(); s.plant == noMajority && f.GetType() == raftpb.MsgReadIndex &&
+			now.RaftState == raft.StateLeader && m.core.appliedTerm == now.GetTerm() {
+			m.core.respond(f.Message, now.HardState)
 		}
 		m.core.step(f.Message)
 		if m.core.unfit != nil {
@@ -452,30 +467,37 @@ func (s *sim) settled(shard uint32, o *simOwner) {
 	}
 }
 
-// checkStep advances the reader. Once the reader's barrier has passed, the reader's replica must
-// have everything that was acknowledged before the barrier began. The reader then starts a new
-// barrier. The reader also starts a new barrier if its replica has crashed.
-func (s *sim) checkStep() {
-	r := &s.reader
-	if r.core != nil && r.core == r.member.core && s.rng.IntN(50) > 0 {
-		select {
-		case <-r.barrier.done:
-		default:
-			return
-		}
-		if now := r.member.disk.Row(r.shard).Epoch; now < r.began.epoch {
-			s.fail("shard %d: a barrier confirms epoch %d after %d was acknowledged", r.shard, now, r.began.epoch)
-		}
-		s.contains(r.shard, r.member, r.began.value, "a barrier")
-	}
-	m := s.members[s.rng.IntN(len(s.members))]
+// addReader lets a reader join a barrier on a replica, unless the replica is down.
+func (s *sim) addReader(m *simMember) {
 	if m.core == nil {
 		return
 	}
+	b, _ := m.core.barriers.join()
+	if asked := m.core.barriers.asked; s.plant == joinedLate && asked != nil {
+		b = asked
+	}
 	shard := s.rng.Uint32N(simShards)
-	s.reader = simReader{m, m.core, shard, newBarrier(), s.truth[shard]}
-	m.core.await(s.reader.barrier)
+	s.readers = append(s.readers, simReader{m, m.core, shard, b, s.truth[shard], s.committed})
 	s.flush(m)
+}
+
+// finished reports whether a reader's barrier has passed, or its replica has crashed. At the moment when a barrier passes,
+// the replica must have everything that was committed before the reader joined.
+func (s *sim) finished(r simReader) bool {
+	if r.core != r.member.core {
+		return true
+	}
+	if !isClosed(r.barrier.done) {
+		return false
+	}
+	if applied := r.member.disk.Applied(); applied < r.committed {
+		s.fail("member %d: a barrier passes at entry %d after %d was committed", r.core.self, applied, r.committed)
+	}
+	if now := r.member.disk.Row(r.shard).Epoch; now < r.began.epoch {
+		s.fail("shard %d: a barrier confirms epoch %d after %d was acknowledged", r.shard, now, r.began.epoch)
+	}
+	s.contains(r.shard, r.member, r.began.value, "a barrier")
+	return true
 }
 
 func (s *sim) read(shard uint32, m *simMember) string { return m.disk.states.Records[shard]["last"] }
@@ -497,7 +519,10 @@ func (s *sim) contains(shard uint32, m *simMember, value, who string) {
 
 func (s *sim) tick() {
 	for _, m := range s.members {
-		if m.core != nil && s.rng.IntN(10) > 0 {
+		if m.core == nil || (s.freezes && s.apart[m.core.self] && m.core.leader == m.core.self) {
+			continue
+		}
+		if s.rng.IntN(10) > 0 {
 			if s.plant == proposedTooSoon {
 				m.core.proposals.reached(m.core.term)
 			}
@@ -510,7 +535,7 @@ func (s *sim) tick() {
 // trouble injects one random event, such as a partition, a crash, a restart or a checkpoint.
 func (s *sim) trouble() {
 	m := s.members[s.rng.IntN(len(s.members))]
-	switch n := s.rng.IntN(20); {
+	switch n := s.rng.IntN(23); {
 	case n < 5:
 		clear(s.apart)
 	case n < 9:
@@ -528,6 +553,15 @@ func (s *sim) trouble() {
 	case n == 19 && m.core != nil:
 		m.core.gone(m.core.leader) // whether or not the leader has really ended
 		s.flush(m)
+	case n == 20:
+		for _, m := range s.members {
+			if m.core != nil && m.core.resign() {
+				s.flush(m)
+			}
+		}
+	case n > 20 && m.core != nil: // a leader keeps one follower, whose barriers it may be unable to confirm
+		clear(s.apart)
+		s.apart[m.core.self], s.apart[m.core.leader] = true, true
 	case n < 16:
 		m.disk.checkpoint(uint64(s.rng.IntN(20)))
 	default:
@@ -546,13 +580,16 @@ func (s *sim) step(troubled bool) {
 	case n < 32 && troubled:
 		s.trouble()
 	case n < 450:
-		s.deliver(map[bool]int{true: 3}[troubled])
+		// A fixed rate would be too low for the heartbeats of five replicas that all repeat their requests.
+		for range 1 + len(s.flying)/100 {
+			s.deliver(map[bool]int{true: 3}[troubled])
+		}
 	case n < 850:
 		if m := s.members[s.rng.IntN(len(s.members))]; m.core != nil {
 			s.work(m)
 		}
 	case n < 880:
-		s.checkStep()
+		s.addReader(s.members[s.rng.IntN(len(s.members))])
 	default:
 		s.use(s.rng.Uint32N(simShards))
 	}
@@ -588,6 +625,12 @@ func (s *sim) run(steps int) (wrong string) {
 	}
 	if s.wrong == "" && !s.same() {
 		s.fail("the copies differ, or nothing goes on:\n%s", s.status())
+	}
+	for i := 0; i < 30_000 && len(s.readers) > 0; i++ {
+		s.tickAndWork()
+	}
+	if len(s.readers) > 0 {
+		s.fail("a barrier of member %d never passes:\n%s", s.readers[0].core.self, s.status())
 	}
 	for shard := range uint32(simShards) {
 		s.contains(shard, s.members[0], s.truth[shard].value, "the end")
