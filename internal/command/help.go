@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
@@ -18,19 +20,40 @@ var topics = []string{
 	"start", "shop", "patterns", "actors", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
 	"invariants", "recipes", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
 	"concepts", "generate", "declarations", "counters", "callers", "mistakes", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
-	"troubleshooting", "console", "proxies", "kubernetes", "replication", "postgres", "servers", "backup", "moving", "overload", "crashes", "clocks",
+	"troubleshooting", "console", "proxies", "kubernetes", "replication", "postgres", "servers", "memory", "backup", "moving", "overload", "crashes", "clocks",
 	"libraries", "upgrade", "formats", "benchmarks", "verification", "architecture",
+}
+
+// terms has the page that introduces each of these common terms. They are accepted as topics.
+var terms = map[string]string{
+	"backpressure":         "reference/messages.md",
+	"cdc":                  "guide/queries.md",
+	"cron":                 "guide/messages.md",
+	"dead-letter":          "reference/messages.md",
+	"dependency-injection": "guide/grains.md",
+	"docker":               "guide/production.md",
+	"embedding":            "reference/process.md",
+	"indexes":              "guide/queries.md",
+	"load-shedding":        "reference/overload.md",
+	"locks":                "reference/counters.md",
+	"logging":              "guide/grains.md",
+	"multi-tenancy":        "guide/tenants.md",
+	"outbox":               "guide/messages.md",
+	"pagination":           "guide/queries.md",
+	"pubsub":               "guide/messages.md",
+	"saga":                 "guide/workflows.md",
+	"split-brain":          "reference/guarantees.md",
+	"tls":                  "reference/access.md",
+	"websocket":            "guide/web.md",
+	"websockets":           "guide/web.md",
 }
 
 // topicText returns a topic's page in the guide, followed by its page in the reference. A topic may have
 // only one of the two. The text is empty if there is no such topic.
 func topicText(name string) string {
 	paths := []string{"guide/" + name + ".md", "reference/" + name + ".md", "internals/" + name + ".md", name + ".md"}
-	switch name {
-	case "websocket", "websockets":
-		paths = []string{"guide/web.md"}
-	case "embedding": // a synonym, which released commands accept
-		paths = []string{"reference/process.md"}
+	if path, ok := terms[name]; ok {
+		paths = []string{path}
 	}
 	var pages []string
 	for _, path := range paths {
@@ -63,6 +86,8 @@ func printHelp(options kong.HelpOptions, parsed *kong.Context) error {
 		title, _, _ := strings.Cut(topicText(name), "\n")
 		fmt.Fprintf(w, "    %-14s %s\n", name, strings.TrimLeft(title, "# "))
 	}
+	also := "These terms also name a page: " + strings.Join(slices.Sorted(maps.Keys(terms)), ", ") + "\n"
+	fmt.Fprint(w, "\n", readable(also, widthOf(w)))
 	fmt.Fprint(w, "\nExit codes:\n", exitCodes)
 	return nil
 }

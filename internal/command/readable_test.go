@@ -46,8 +46,20 @@ func TestHelpTopics(t *testing.T) {
 	}
 }
 
-func TestHelpAcceptsTheTopicEmbedding(t *testing.T) {
-	if got := newFake().try(t, "help", "embedding"); !strings.HasPrefix(got.stdout, "# Embed a node\n") {
-		t.Errorf("help embedding: %v", got)
+// A term must lead to a page, and must hide neither a page nor a command.
+func TestHelpAcceptsTerms(t *testing.T) {
+	list := newFake().try(t, "help").stdout
+	for term, path := range terms {
+		page, err := os.ReadFile("../../docs/" + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		title, _, _ := strings.Cut(string(page), "\n")
+		if got := newFake().try(t, "help", term); !strings.HasPrefix(got.stdout, title+"\n") {
+			t.Errorf("help %s: %v", term, got)
+		}
+		if strings.Contains(list, "  "+term+" ") {
+			t.Errorf("%s is also a page or a command:\n%s", term, list)
+		}
 	}
 }
