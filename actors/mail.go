@@ -52,14 +52,33 @@ import (
 // A reminder or a task waits in the inbox of its sender until it is due, and a refused message returns there. Neither
 // needs another mechanism. The remaining files have the details, none of which the argument above depends on:
 //
-//	mail_ahead.go       when a message may not be offered or taken
-//	mail_outbox.go      deliveries; package messaging has the outbox itself
-//	mail_dispatcher.go  the workers that carry offers and deliveries, to mail_local.go or to another node
-//	mail_inbox.go       inboxes; also mail_next.go, mail_store.go and mail_load.go
-//	mail_turn.go        the turns of messages that have had to wait, and the retries of those that fail
-//	mail_quota.go       the limits on senders; also mail_pace.go
-//	mail_waits.go       backpressure; also mail_backlog.go and mail_failing.go
-//	mail_overflow.go    the messages that wait only on disk
+//	sending       mail_message.go        a message in memory, and how a turn composes one
+//	              mail_quota.go          the limits on what one grain has sent
+//	              mail_deletion.go       the deletions that would cancel a task or a message
+//	traveling     mail_ahead.go          when a message may not be offered or taken
+//	              mail_outbox.go         deliveries; package messaging has the outbox itself
+//	              mail_dispatcher.go     the workers that carry offers and deliveries
+//	              mail_local.go          the queues between the shards of a node
+//	waiting       mail_inbox.go          an inbox in memory
+//	              mail_store.go          its records, and when it leaves memory
+//	              mail_load.go           reading it in pages
+//	              mail_overflow.go       the messages that wait only on disk
+//	              mail_periodic.go       periodic reminders
+//	              mail_task.go           tasks, as far as they are messages
+//	running       mail_next.go           which message of an inbox is next
+//	              mail_turn.go           the turns of messages that have had to wait, and retries
+//	              mail_admission.go      the messages whose handlers hang, or may not run
+//	              mail_pace.go           sharing the shard with calls; endless chains
+//	backpressure  mail_waits.go          turns that wait until a recipient has room
+//	              mail_backlog.go        when a recipient has no room
+//	              mail_failing_quota.go  the lower limit for senders whose messages fail
+//	operating     mail_reports.go        reporting failed and refused messages
+//	              mail_show.go           listing, dropping and retrying messages
+//	              mail_pause.go          the pause of all messages
+//	              mail_import.go         imported messages
+//	              mail_unserved.go       the inboxes of kinds that the node does not serve
+//	              mail_dropped.go        the inboxes of kinds that the program has dropped
+//	lifecycle     mail_part.go           the state that belongs to no inbox
 
 // send routes or cancels the messages that a turn of g has sent. If one of those messages
 // joined a local queue that is backed up, send returns that queue.

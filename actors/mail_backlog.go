@@ -51,7 +51,7 @@ func (ml *mail) noteBacklog(g *grain, ib *inbox) {
 	now := messaging.Backlog{Kind: s.rt.catalog.CurrentName(name), Key: g.key, Shard: s.id, Messages: n, Reached: ib.reached}
 	times := messaging.BacklogTimes{Moved: ib.movedAt, Stuck: ml.stuckAt(ib), Present: s.now()}
 	if o != nil {
-		now.Messages, now.Excused = n+o.counted.n, o.n-o.counted.n
+		now.Messages, now.Uncounted = n+o.counted.n, o.n-o.counted.n
 		fullness += max(float64(o.counted.n)/float64(limits.Inbox), float64(o.counted.bytes)/inboxBytes)
 		ml.refillIfDue(g, ib)
 	}

@@ -39,7 +39,7 @@ type inbox struct {
 	skipsFailed bool       // very many messages have failed
 	load        *inboxLoad // nil unless only some pages have been loaded
 	overflow    *overflow  // nil unless messages are only in the store
-	shedAt      int64      // the earliest time at which to look for stuck senders again
+	spillAt     int64      // the earliest time at which to look for stuck senders again
 
 	reported messaging.ReportedBacklog // the inbox's entry in sharedMail.backlogs
 	// movedAt is when a message last left the field messages, or that field had none that could run, by the shard's clock.

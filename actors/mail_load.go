@@ -105,7 +105,7 @@ func (ml *mail) continueLoad(g *grain, ib *inbox, page *inboxPage) {
 		}
 	}
 	if page.from != 0 || page.end != lastPage {
-		ml.shed(g, ib)
+		ml.spill(g, ib)
 	}
 	ib.read = page.end == lastPage || page.end >= load.arrivedFrom
 	for _, msg := range arrived {

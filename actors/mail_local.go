@@ -53,7 +53,8 @@ type localQueue struct {
 
 // localDelivery is the number of messages that a shard accepts at a time, before other calls get their
 // turns. If more than localDelivery messages are pending for a shard, the reply to a call that sends
-// another message is delayed until the queue has caught up.
+// another message is delayed until the queue has caught up. Otherwise messages would wait long enough
+// to drop out of the processor's cache, and cost more.
 const localDelivery = 64
 
 func (local *localQueues) init(dp *dispatcher) {

@@ -200,19 +200,19 @@ func (msg *message) sentBy(g *grain) bool {
 	return msg.GetFromKey() == at.key && msg.GetFromKind() == at.kind && !msg.ofFeed()
 }
 
-// lane identifies the messages of an inbox that stay in order: those of one sender or of one subscription.
-type lane struct {
+// orderingKey identifies the messages of an inbox that stay in order: those of one sender or of one subscription.
+type orderingKey struct {
 	from     keyID
 	to, feed string
 	returned bool
 }
 
-func (msg *message) lane() lane {
-	l := lane{from: keyID{msg.GetFromKind(), msg.GetFromKey()}, to: msg.GetKey(), returned: msg.GetRefusal() != nil}
+func (msg *message) orderingKey() orderingKey {
+	key := orderingKey{from: keyID{msg.GetFromKind(), msg.GetFromKey()}, to: msg.GetKey(), returned: msg.GetRefusal() != nil}
 	if msg.ofFeed() {
-		l.feed = msg.GetName()
+		key.feed = msg.GetName()
 	}
-	return l
+	return key
 }
 
 // messagePair identifies the sender and the receiver of a message in an inbox. It has the receiver's kind only for a

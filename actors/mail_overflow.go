@@ -17,7 +17,8 @@ import (
 // messages of other grains are only in the store:
 //
 //   - A sender's first message is stuck, or the whole inbox is. That message stays in memory, and the later ones leave.
-//     The sender need not wait for room then, so one broken recipient cannot stop a broadcast for ever.
+//     The sender need not wait for room then, so one broken recipient cannot stop a broadcast for ever. Stuck means
+//     without progress for MailLimits.Stuck, which is five minutes by default.
 //   - The inbox is full. That happens if very many senders are stuck, or continue at once.
 //
 // The invariant is that the messages in memory are the first ones of their sender. A span describes where the others
@@ -130,7 +131,7 @@ func (ib *inbox) isLarge() bool { return ib.overflow != nil || ib.reported.Liste
 // keepArrival adds a message that has been delivered to an inbox.
 func (ml *mail) keepArrival(g *grain, ib *inbox, msg *message) (inMemory bool) {
 	if ib.isLarge() && ib.read && msg.mayOverflow(g) {
-		ml.shedIfDue(g, ib)
+		ml.spillIfDue(g, ib)
 		ml.renumber(msg)
 		if ml.leaveInStore(g, ib, msg) {
 			ml.shard.counts.overflowed.Add(1)
@@ -180,16 +181,16 @@ func (ml *mail) stuckFailures() int64 {
 	return math.MinInt64
 }
 
-// shedIfDue limits the calls of shed, which visits all messages.
-func (ml *mail) shedIfDue(g *grain, ib *inbox) {
-	if now := ml.shard.now(); now >= ib.shedAt {
-		ib.shedAt = now + min(time.Second, ml.shard.rt.cfg.Mail.Stuck).Milliseconds()
-		ml.shed(g, ib)
+// spillIfDue limits the calls of spill, which visits all messages.
+func (ml *mail) spillIfDue(g *grain, ib *inbox) {
+	if now := ml.shard.now(); now >= ib.spillAt {
+		ib.spillAt = now + min(time.Second, ml.shard.rt.cfg.Mail.Stuck).Milliseconds()
+		ml.spill(g, ib)
 	}
 }
 
-// shed removes the messages of stuck senders from memory, except for the first of each.
-func (ml *mail) shed(g *grain, ib *inbox) {
+// spill removes the messages of stuck senders from memory, except for the first of each.
+func (ml *mail) spill(g *grain, ib *inbox) {
 	s := ml.shard
 	allStuck, failedBy := ml.stuckAt(ib) <= s.now(), ml.stuckFailures()
 	isStuck := func(msg *message) bool {

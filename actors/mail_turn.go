@@ -102,7 +102,7 @@ func (ml *mail) turn(g *grain, c *call, due int64) {
 		msg = ib.before(c.arrival)
 	}
 	if ib.isLarge() && (msg == nil || msg.failedAt != 0) {
-		ml.shedIfDue(g, ib)
+		ml.spillIfDue(g, ib)
 		ml.noteBacklog(g, ib) // it also requests a page again that could not be read
 	}
 	switch {

@@ -61,8 +61,8 @@ func (*noRoom) Error() string { return "a recipient has no room" }
 
 // inboxWaits has the messages of an inbox that wait for room.
 type inboxWaits struct {
-	all   []*roomWait // the oldest first, and one for each recipient
-	lanes map[lane]*roomWait
+	all          []*roomWait // the oldest first, and one for each recipient
+	orderingKeys map[orderingKey]*roomWait
 	// pinned keeps the inbox in memory, so that it continues as soon as there is room.
 	pinned bool
 }
@@ -71,9 +71,9 @@ type inboxWaits struct {
 type roomWait struct {
 	to    kind.Address
 	since int64 // by the shard's clock
-	// lanes has the senders whose messages wait. The messages of the schedule wait one by one.
-	lanes     []lane
-	scheduled map[*message]struct{}
+	// orderingKeys has the senders whose messages wait. The messages of the schedule wait one by one.
+	orderingKeys []orderingKey
+	scheduled    map[*message]struct{}
 	// methods has the methods whose last turns have sent although there was no room, or have used it up.
 	methods []string
 	// isLocal is set if the wait is for messages in transit within the node.
@@ -82,7 +82,9 @@ type roomWait struct {
 }
 
 // holds reports whether a message that is not in the schedule waits.
-func (w *inboxWaits) holds(msg *message) bool { return w != nil && w.lanes[msg.lane()] != nil }
+func (w *inboxWaits) holds(msg *message) bool {
+	return w != nil && w.orderingKeys[msg.orderingKey()] != nil
+}
 
 // find returns the wait for a recipient, or nil.
 func (w *inboxWaits) find(to kind.Address) *roomWait {
@@ -215,8 +217,8 @@ func (ml *mail) await(g *grain, ib *inbox, msg *message, to kind.Address) {
 		msg.wait = w
 		ib.update(msg)
 	} else {
-		w.lanes = append(w.lanes, msg.lane())
-		ib.waits.lanes[msg.lane()] = w
+		w.orderingKeys = append(w.orderingKeys, msg.orderingKey())
+		ib.waits.orderingKeys[msg.orderingKey()] = w
 	}
 }
 
@@ -226,7 +228,7 @@ func (ml *mail) waitFor(g *grain, ib *inbox, to kind.Address) *roomWait {
 		return w
 	}
 	if ib.waits == nil {
-		ib.waits = &inboxWaits{lanes: make(map[lane]*roomWait), pinned: ml.roomWaits < pinnedWaits}
+		ib.waits = &inboxWaits{orderingKeys: make(map[orderingKey]*roomWait), pinned: ml.roomWaits < pinnedWaits}
 	}
 	w := &roomWait{to: to, since: ml.shard.now(), scheduled: make(map[*message]struct{})}
 	ib.waits.all = append(ib.waits.all, w)
@@ -239,7 +241,7 @@ func (ml *mail) waitFor(g *grain, ib *inbox, to kind.Address) *roomWait {
 func (ml *mail) pollLater(g *grain, ib *inbox, w *roomWait) {
 	s := ml.shard
 	pause := min(max(time.Duration(s.now()-w.since)*time.Millisecond/4, firstPoll), lastPoll)
-	pause += pollCost * time.Duration(ml.roomWaits+len(w.lanes)+len(w.scheduled))
+	pause += pollCost * time.Duration(ml.roomWaits+len(w.orderingKeys)+len(w.scheduled))
 	s.activation.postAfter(pause/2+rand.N(pause), func() {
 		switch {
 		case g.is(dropped) || g.inbox() != ib:
@@ -281,8 +283,8 @@ func (ib *inbox) endWait(w *roomWait) {
 		ib.update(msg)
 	}
 	waits := ib.waits
-	for _, l := range w.lanes {
-		delete(waits.lanes, l)
+	for _, key := range w.orderingKeys {
+		delete(waits.orderingKeys, key)
 	}
 	ib.skipped, ib.added = nil, 0
 	waits.all = slices.DeleteFunc(waits.all, func(other *roomWait) bool { return other == w })

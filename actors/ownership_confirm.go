@@ -6,6 +6,25 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
+// With Config.Witness, a shard serves without a lease in confirmed mode. That happens if its lease has ended, if its owner
+// has started without one, with the option ConfirmAll of epochs.LeaseRules, and while a node of another Consul takes shards
+// (ownership_rivals.go).
+//
+// Every owner raises the shard's epoch in the store before it loads or serves anything. So if a node finds its own epoch in
+// the store, no other node has served the shard up to that moment. A reply needs one of three proofs of ownership:
+//
+//   - The lease is valid after the call's turn (replies.release).
+//   - A commit that started after the turn has succeeded, because the store rejects any other epoch (gate.answerCarried).
+//   - A check that started after the turn has found exactly this node's epoch in the store (replies.checked).
+//
+// A read that has only waited for an earlier commit still needs a check, because its turn may have run after the store had
+// verified that commit's epoch. So do a retry that gets a stored result, and the heartbeat of a watch. The events of watches come
+// from commits, and need none. One check covers all replies that wait when it starts, so a reply waits for at most two.
+//
+// If a check or a commit finds another epoch, the node has lost the shard. If the shard gets a lease again instead, it raises its
+// epoch between two commits, by compare-and-set from its current one. Success proves that there was no owner in between,
+// so the shard keeps its activation, with its states, watches and waiting calls.
+
 // checkEvery is the interval at which the epochs of shards are checked even if no reply is waiting
 // for a check.
 const checkEvery = 500 * time.Millisecond

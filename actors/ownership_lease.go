@@ -11,6 +11,36 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
+// With Config.Leased, a component outside this package, the lease owner, decides which shards this
+// node serves, and until when ([Runtime.Serve], Extend, Revoke, Drain). A lease term lasts from a
+// call of Serve until the node stops serving the shard. A term starts with only the data that is in
+// the store, and no grain stays in memory after the term has ended.
+//
+// At the end of each quantum, the shard reads the clock once to check its lease. If the
+// lease is still valid, no other node can have owned the shard during the quantum, so the turns read
+// current states, and the replies are sent. If the lease has expired, the replies are withheld:
+// writes get OUTCOME_UNKNOWN, and reads and new calls get NOT_OWNER until the lease is extended.
+// Watches also end, because a watcher could otherwise miss the latest event. Errors that reveal
+// nothing about a state are sent immediately, without the lease check.
+//
+//	Serve ──► serving ──Drain──► frozen ──Revoke──► ended: waiting calls get MOVING
+//	            │  ▲                │
+//	            │  └─────Resume─────┘
+//	            └──────────Revoke─────────────────► ended: waiting calls get NOT_OWNER
+//
+// With Config.Witness, a shard keeps serving after its lease has ended; see ownership_confirm.go.
+//
+// A frozen shard runs no turns, but commits the turns that have already run and sends the replies
+// of those turns. Waiting calls keep waiting, and continue if the shard is not handed over after
+// all. Slow handlers are interrupted after 200 ms, and later start again. If the store is durable,
+// Revoke ends the term immediately. If the store is not durable, some acknowledged changes may not
+// be written yet. The shard then writes those changes before the term ends, and a Raise to the next
+// epoch waits for that write.
+//
+// A shard that has raised its own epoch, after an unclear commit or for more numbers, reports the new
+// epoch to Config.OnEpoch. If the store is not shared, another node could get the same epoch, so a shard
+// that would have to reload gives up its lease instead, and calls Config.OnFenced.
+
 // Lease is the right to serve a shard until a point in time.
 type Lease struct {
 	Shard uint32
@@ -217,7 +247,7 @@ func (o *ownership) closeTerm() {
 // committed to the shard since the lease term began.
 func (r *Runtime) HasLease(shard uint32) bool {
 	t := r.shards[shard].ownership.grantedTerm()
-	return t != nil && t.Lasts(r.cfg.Clock()) && !r.leases.Doubted.Load()
+	return t != nil && t.Lasts(r.cfg.Clock()) && !r.leases.Distrusted.Load()
 }
 
 // onLeaseExpired withholds the replies of the quantum, and blocks turns until the lease is extended.

@@ -14,28 +14,28 @@ import (
 
 // A lease binds only the nodes that use the same Consul. A rival is a node that uses the same store and another
 // Consul, and so takes shards whose leases are valid. The store keeps all writes safe, but an owner that only reads
-// would never learn of its loss. So the runtime glances at the epochs of its leased shards. Once it has lost such a
-// shard, it doubts all its leases, and has the store confirm every reply.
+// would never learn of its loss. So the runtime polls the store's epochs. If it has lost a shard with a valid lease,
+// it stops trusting its leases, and has the store confirm every reply.
 
 const (
-	// doubtFor is how long leases are doubted after the last loss of a leased shard. While a rival runs, the nodes
+	// distrustFor is how long no lease is trusted after the last loss of a leased shard. While a rival runs, the nodes
 	// take shards from each other every few seconds.
-	doubtFor = time.Minute
+	distrustFor = time.Minute
 	// rivalProblem is the name of the problem that lasts for as long.
 	rivalProblem = "second Consul"
 )
 
 // rivals holds what a runtime with Config.Exclusive knows about rivals.
 type rivals struct {
-	glances workers.Notifier // runs Runtime.glance
+	poller workers.Notifier // runs Runtime.pollEpochs
 
-	mu     sync.Mutex    // guards lostAt, and the changes of LeaseRules.Doubted
+	mu     sync.Mutex    // guards lostAt, and the changes of LeaseRules.Distrusted
 	lostAt time.Duration // the last loss of a leased shard, by Config.Clock
 }
 
-// glance looks for leased shards that have a later epoch in the store, and has those checked. No reply waits
+// pollEpochs looks for leased shards that have a later epoch in the store, and has those checked. No reply waits
 // for it, so leases keep serving while the store is slow.
-func (r *Runtime) glance(ctx context.Context) {
+func (r *Runtime) pollEpochs(ctx context.Context) {
 	leased := make([]storage.ShardEpoch, 0, len(r.shards))
 	now := r.cfg.Clock()
 	for _, s := range r.shards {
@@ -46,7 +46,7 @@ func (r *Runtime) glance(ctx context.Context) {
 	if len(leased) == 0 || ctx.Err() != nil {
 		return
 	}
-	for i, verdict := range r.cfg.Witness.Confirm(storage.Glancing(ctx), leased) {
+	for i, verdict := range r.cfg.Witness.Confirm(storage.AllowStale(ctx), leased) {
 		if verdict.Status == storage.Fenced {
 			r.shards[leased[i].Shard].checkEpoch()
 		}
@@ -80,22 +80,22 @@ func (o *ownership) noteReplaced() {
 	r.rivals.mu.Lock()
 	defer r.rivals.mu.Unlock()
 	r.rivals.lostAt = r.cfg.Clock()
-	if !r.leases.Doubted.Swap(true) {
+	if !r.leases.Distrusted.Swap(true) {
 		r.log.Error("another node took a shard that this node had locked in Consul, so a second Consul seems to have nodes on this store",
 			slog.Any("shard", o.shard.id), problem.SecondConsul.Until(rivalProblem))
 	}
 }
 
-// watchForRivals starts a glance, and ends the doubt if no rival has shown itself for doubtFor.
+// watchForRivals starts a poll of the epochs, and trusts the leases again if no rival has shown itself for distrustFor.
 func (r *Runtime) watchForRivals() {
 	if !r.cfg.Exclusive {
 		return
 	}
-	r.rivals.glances.Signal()
+	r.rivals.poller.Signal()
 	r.rivals.mu.Lock()
 	defer r.rivals.mu.Unlock()
-	if r.leases.Doubted.Load() && r.cfg.Clock()-r.rivals.lostAt >= doubtFor {
-		r.leases.Doubted.Store(false)
+	if r.leases.Distrusted.Load() && r.cfg.Clock()-r.rivals.lostAt >= distrustFor {
+		r.leases.Distrusted.Store(false)
 		r.log.Info("no other node takes this node's shards any more; reads rely on leases again", problem.Solved(rivalProblem))
 	}
 }

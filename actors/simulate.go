@@ -48,10 +48,10 @@ type idleWaiters struct {
 
 func (iw *idleWaiters) any() bool { return len(iw.waiting) > 0 }
 
-// Parcels returns the number of deliveries that shards have sent to other shards. If the
+// Deliveries returns the number of deliveries that shards have sent to other shards. If the
 // number is unchanged after RunUntilIdle on every shard, no messages are in transit between shards
 // either.
-func (r *Runtime) Parcels() (n uint64) {
+func (r *Runtime) Deliveries() (n uint64) {
 	for _, s := range r.shards {
 		n += s.counts.deliveries.Load()
 	}

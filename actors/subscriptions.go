@@ -10,7 +10,8 @@ import (
 
 // Grains send the entries of their feeds to subscribers in turns of their own, and everything that
 // subscriptions store is a collection or a message; see package fanout. This file gives publishers
-// those turns. The subscribers' side is in subscriptions_receive.go.
+// those turns, as long as less than a quarter of the outbox is full. The subscribers' side is in
+// subscriptions_receive.go.
 
 const (
 	// These are the defaults of MailLimits.Window, MailLimits.Lag and MailLimits.Entries.

@@ -49,22 +49,22 @@ func (msg *message) endsSubscription() bool {
 }
 
 // stalledFeeds holds the subscriptions that cannot advance, during one walk through an inbox.
-type stalledFeeds struct{ orders map[lane]struct{} }
+type stalledFeeds struct{ keys map[orderingKey]struct{} }
 
 // mayRun reports whether a message of a subscription may run once it is due. A message that has failed
 // holds back the later messages of its subscription. So does the marker of a refused entry, which
 // itself never runs.
 func (st *stalledFeeds) mayRun(msg *message) bool {
-	order := msg.lane()
-	if _, stalled := st.orders[order]; stalled {
+	key := msg.orderingKey()
+	if _, stalled := st.keys[key]; stalled {
 		return false
 	}
 	marker := msg.GetMethod() == fanout.MethodRefused
 	if marker || msg.GetFailures() > 0 {
-		if st.orders == nil {
-			st.orders = make(map[lane]struct{})
+		if st.keys == nil {
+			st.keys = make(map[orderingKey]struct{})
 		}
-		st.orders[order] = struct{}{}
+		st.keys[key] = struct{}{}
 	}
 	return !marker
 }
@@ -189,8 +189,8 @@ func (sb *subscriptions) overflows(ib *inbox) bool {
 // retryEarly makes the failed entry due that holds back the newest message of an inbox, if there is
 // such an entry. Otherwise, an overflowing inbox could keep growing until the entry's next retry.
 func (sb *subscriptions) retryEarly(g *grain, ib *inbox) {
-	newest := ib.messages[len(ib.messages)-1].lane()
-	first := ib.messages[slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.ofFeed() && msg.lane() == newest })]
+	newest := ib.messages[len(ib.messages)-1].orderingKey()
+	first := ib.messages[slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.ofFeed() && msg.orderingKey() == newest })]
 	if now := max(sb.shard.now(), 1); first.GetFailures() > 0 && first.GetNextAtMs() > now {
 		first.NextAtMs = now
 		sb.shard.mail.markChanged(g, first)

@@ -13,6 +13,10 @@ import (
 	"github.com/quern-io/quern/keyspace"
 )
 
+// A watched key of a built-in kind has a topic, which holds its latest event; see package live. An event holds the state that
+// a commit writes. It is captured when the commit starts, and published when the commit is durable. Topics outlive the
+// eviction of their grains, and end with the activation.
+
 // These limits on watchers apply if Config sets none.
 const (
 	defaultWatchersPerKey   = 16_384

@@ -103,7 +103,7 @@ func (st *stream) encodePiece(p piece) {
 		if single || ahead != nil || c.request.len()+len(info)+wire.CommandBytes > limit {
 			// This can fail the command, whose caller may then reuse c at once.
 			st.encodeSingle(entry{r, i}, s, !p.inWindow(), ahead)
-			if s != nil && s.crowd.first() != nil { // the window can pass only a call that has been sent
+			if s != nil && s.overflow.first() != nil { // the window can pass only a call that has been sent
 				e.resumeWaiting(s)
 			}
 		} else {

@@ -25,7 +25,7 @@ func testEngine(shards uint32, streams int, window uint32) *engine {
 	e.ownStreams = 1
 	for shard := range shards {
 		s := &session{shard: shard, state: sessionOpen, id: "old", generation: 1}
-		s.waits.reserved = 1
+		s.waits.headroom = 1
 		e.sessions = append(e.sessions, s)
 	}
 	for i := range streams {

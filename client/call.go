@@ -22,7 +22,7 @@ type call struct {
 	// tries is the number of times that the command has been sent, up to maxCountedTries.
 	tries int32
 	waits bool // the call may block on other operations
-	// probing is true while a request for a lock is sent without its wait; see crowd.go. waits is false meanwhile.
+	// probing is true while a request for a lock is sent without its wait; see overflow.go. waits is false meanwhile.
 	probing bool
 	// doubts counts the tries that have renewed the patience without proof of a wait; see patience.go.
 	doubts uint8
@@ -30,7 +30,7 @@ type call struct {
 	maybeApplied bool
 	// began is when a blocking call was made, and sentAt when its latest try was sent.
 	began, sentAt time.Time
-	place         *place // nil unless the call has joined a crowd
+	place         *place // nil unless the call has joined an overflow queue
 	// retryUntil replaces the retry deadline of the round, unless it is zero.
 	retryUntil time.Time
 }

@@ -234,7 +234,7 @@ func (e *engine) ensureNumber(c *call) bool {
 	s := e.sessions[shard]
 	if s == nil {
 		s = &session{shard: shard}
-		s.waits.reserved = 1
+		s.waits.headroom = 1
 		e.sessions[shard] = s
 	}
 	s.waited = s.waited || c.waits
@@ -247,8 +247,8 @@ func (e *engine) ensureNumber(c *call) bool {
 	}
 	c.number = 0
 	all := s.sequence(c.waits)
-	crowded := c.waits && (s.crowd.first() != nil || !s.hasOrdinary())
-	if s.state == sessionOpen && all.waiting.first == nil && all.room() && !crowded {
+	overflows := c.waits && (s.overflow.first() != nil || !s.hasOrdinary())
+	if s.state == sessionOpen && all.waiting.first == nil && all.room() && !overflows {
 		c.number, c.generation = all.take(), s.generation
 		return true
 	}

@@ -47,7 +47,14 @@ type Options struct {
 	// node's address is used. [TLSFiles] builds a configuration from files.
 	TLS *tls.Config
 	// Unary sends each operation as a separate gRPC call, which suits programs that make one call
-	// and exit. A write whose outcome is unknown is not retried.
+	// and exit. It gives up three things that a stream provides:
+	//
+	//   - A write whose outcome is unknown is not retried.
+	//   - A canceled call to a lock can still take effect after the client's next call.
+	//   - Calls that wait or are slow can delay each other, whatever their keys. The client sends
+	//     4,000 of them at a time, and only a request for a free lock passes the others. On a stream,
+	//     that limit is about 1,000 for each shard, and a call to another key passes the others
+	//     unless the excess calls are spread over 16 keys, or over eight keys of the same method.
 	Unary bool
 	// OneNode disables routing to shard owners, so that all operations go to the addresses passed
 	// to Dial. By default the client asks the cluster which node owns each shard, and keeps a

@@ -16,7 +16,7 @@ import (
 // call, often at the very moment at which it is served. So a call that has waited is treated like one that has just arrived:
 // it has its whole patience again. A caller's own deadline is never extended.
 //
-// A call waits in two places. While it stands in the client (see crowd.go), its patience is renewed for as long as the session is
+// A call waits in two places. While it is queued in the client (see overflow.go), its patience is renewed for as long as the session is
 // open and a node is usable. While it is parked at a node, the client hears nothing, and can only judge by how the try ends:
 //
 //   - A try that was shorter than minParked has not waited. Otherwise a node that drops every call would keep it alive.

@@ -5,7 +5,7 @@ import "slices"
 // sessionWindow is how many unsettled sequence numbers a shard allows in a session.
 const sessionWindow = 1024
 
-// maxWaits is how many waits a session can always have open. One number is reserved for engine.passOldest.
+// maxWaits is how many waits a session can always have open. Their window has one slot of headroom.
 const maxWaits = sessionWindow - 1
 
 // session is this client's session on one shard. It is guarded by engine.mu. The fields that every
@@ -26,7 +26,7 @@ type session struct {
 	opener *stream
 	// failures is the number of consecutive failed attempts to open the session, up to maxCountedTries.
 	failures int
-	crowd    crowd
+	overflow overflow
 }
 
 // A sequence allocates the sequence numbers of a session. A number is settled once the caller of
@@ -37,9 +37,9 @@ type sequence struct {
 	last, settled uint64
 	// open counts the sequence numbers above settled that are not settled yet.
 	open int
-	// reserved is the number of slots in the window that are set aside for engine.passOldest.
-	reserved uint64
-	// waiting holds the calls that are waiting for a number. In an open session, blocking calls move on to its crowd.
+	// headroom is the number of slots in the window that stay free.
+	headroom uint64
+	// waiting holds the calls that are waiting for a number. In an open session, blocking calls move on to its overflow queue.
 	waiting callList
 	// marks is a bitmap of the numbers that were settled out of order. The bitmap is indexed by
 	// the sequence number modulo the window size.
@@ -85,12 +85,12 @@ func (s *session) sequence(waits bool) *sequence {
 
 // wanted reports whether any call is waiting for a number.
 func (s *session) wanted() bool {
-	return s.nonBlocking.waiting.first != nil || s.waits.waiting.first != nil || s.crowd.first() != nil
+	return s.nonBlocking.waiting.first != nil || s.waits.waiting.first != nil || s.overflow.first() != nil
 }
 
 // remove removes the waiting calls for which the callback returns true.
 func (s *session) remove(drop func(*call) bool) {
-	for _, list := range s.crowd.lists() {
+	for _, list := range s.overflow.lists() {
 		list.remove(drop)
 	}
 	s.nonBlocking.waiting.remove(drop)
@@ -115,9 +115,9 @@ func (s *sequence) done() uint64 {
 }
 
 // room reports whether there is a free number.
-func (s *sequence) room() bool { return s.last-s.settled < sessionWindow-s.reserved }
+func (s *sequence) room() bool { return s.last-s.settled < sessionWindow-s.headroom }
 
-// take allocates the next number. The number may occupy a reserved slot of the window.
+// take allocates the next number.
 func (s *sequence) take() uint64 {
 	s.last++
 	s.open++
@@ -169,4 +169,4 @@ func (s *session) forget() {
 	s.waits.forget()
 }
 
-func (s *sequence) forget() { *s = sequence{waiting: s.waiting, reserved: s.reserved} }
+func (s *sequence) forget() { *s = sequence{waiting: s.waiting, headroom: s.headroom} }

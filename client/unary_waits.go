@@ -35,7 +35,7 @@ func (c *Client) unaryWait(ctx context.Context, op *handles.Operation) error {
 	}
 }
 
-// unaryLockBehindWaiters sends a request for a lock that has found no room. As on a stream (see crowd.go), the request
+// unaryLockBehindWaiters sends a request for a lock that has found no room. As on a stream (see overflow.go), the request
 // is sent without its wait at first, and again if the wait ends before there is room.
 func (c *Client) unaryLockBehindWaiters(ctx context.Context, op *handles.Operation, q *quernv1.LockServiceAcquireRequest) error {
 	ends := time.Now().Add(q.GetWait().AsDuration())

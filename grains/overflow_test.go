@@ -70,7 +70,7 @@ func TestStuckRecipientStopsNoBroadcast(t *testing.T) {
 		p.wantAll(healthy, items)
 		wantOnDisk := func() {
 			t.Helper()
-			if all, _ := p.rt.Backlogs(10); len(all) != 1 || all[0].Key != sink || all[0].Messages > flowChunk || all[0].Excused < items-flowChunk {
+			if all, _ := p.rt.Backlogs(10); len(all) != 1 || all[0].Key != sink || all[0].Messages > flowChunk || all[0].Uncounted < items-flowChunk {
 				t.Errorf("the backlogs are %+v", all)
 			}
 			if n := len(p.messages("Stage", sink)); n != 1 {

@@ -94,13 +94,24 @@ package workflow
 
 // The design of this package:
 //
+// Suppose that the function calls a step:
+//
+//	evaluate  execution.go        The function runs from the top. The step has no record, so the function is suspended.
+//	record    turn.go, launch.go  The turn stores the step with its request, and starts a task, in one commit.
+//	attempt   attempt.go          Once that is durable, the step's code runs outside the shard. After an error or a
+//	                              crash it runs again, with the same ID.
+//	finish    turn.go             The task's result arrives as a message. One turn records it and evaluates the
+//	                              function again, and the call of the step now returns.
+//
 // An evaluation has no effects (execution.go, branch.go). It is valid if it reaches every record of the run,
 // with the same type of operation and the same request. Only then does the turn store the evaluation's
 // decisions, and start tasks, reminders and messages for the new operations (turn.go, launch.go). Work that
 // does not fit into the turn is simply left out, because a later evaluation asks for it again.
 //
 // A long run keeps its suspended branches on goroutines while it is active (cache.go), so that an event does
-// not cost a replay. Resuming them makes the same decisions as a replay, in the same order.
+// not cost a replay. Resuming them makes the same decisions as a replay, in the same order. The state refers to them by a
+// ticket that is not stored, and that can be used once. So a state that was undone, copied, loaded or edited never finds
+// an execution that is ahead of it. Test worlds replay the function for every event.
 //
 // Attempts run beside the turns. Undoing waits for those that have outlived their operations (orphans.go), and
 // their calls wait for children that have yet to begin (children.go).
@@ -110,4 +121,5 @@ package workflow
 //
 // A queue is a grain too (queue_state.go). Each group has a line of due jobs, and the groups that may start
 // a job are in a rotation, so the next job is found without a search. All that waits for a time is in one
-// table of timers, which a single reminder works off in batches (queue_turn.go).
+// table of timers, which a single reminder works off in batches (queue_turn.go). Each attempt checks the queue's rates
+// again as it begins (queue_rates.go).

@@ -22,6 +22,8 @@
 // If the store is replicated, the cluster record names the replicas that bootstrap the store. A
 // replica's key remains while the replica's node is down.
 //
+// The placement is a protobuf message, and the other values are JSON; see codec.go.
+//
 // The IDs of service instances and checks contain the incarnation of the process. If a restarted
 // process reused the IDs, Consul would keep the locks of its killed predecessor for a long time.
 // Lock keys are created once and never deleted, because deleting a key also discards the key's

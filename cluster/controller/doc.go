@@ -207,6 +207,16 @@
 // A node returns as soon as it is well. After a relapse, it must first be well for a time that doubles with
 // each relapse, unless Config.Crowds ends that time. A sick node also returns if no other member accepts shards.
 //
+// # Founding
+//
+// A replicated store is created once, by the nodes that the cluster record names as its founders; see [Found]. A node writes its
+// replica's ID to disk before it becomes a candidate, so it keeps that ID if it crashes at any step. All other nodes
+// receive a copy of the store. The data of a directory that was used without a cluster is not in the Raft log, which is why
+// such a node must be the only founder.
+//
+// A restored store keeps its ID but starts a new Raft log. So each directory also records the founders, and is rejected if the
+// cluster record names others.
+//
 // # Releases
 //
 // Each member announces its features. A node that lacks a feature of the cluster record does not start, and leaves the

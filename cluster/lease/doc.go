@@ -64,7 +64,8 @@
 // The next successful renewal does not revive a lease that has lapsed. The renewal would find the
 // same session and value even if another node had held the lock in between and the authority had
 // then been restored to an older state. So at the first response after the gap, the node writes a
-// new epoch into the lock ([Rewrite]), and waits for a delay. The node then raises the
+// new epoch into the lock ([Rewrite]), and waits for a delay. That wait counts from the response, because the
+// authority may have been restored after the request was sent. The node then raises the
 // store's epoch by compare-and-set from the node's own last epoch. If the compare-and-set
 // succeeds, the node's states in memory are still current.
 //
@@ -94,12 +95,20 @@
 // The caller passes every request back to the machine with the request's outcome. Requests carry a
 // serial number, so late outcomes have no effect. If the outcome of an acquisition or a rewrite is
 // unknown, the lock does not count as held. If a later read shows that write, or the value that the rewrite
-// was to replace, the lock is held with a lease that has lapsed. If it shows that this session holds the lock with any other value, the machine
-// releases the lock without naming a receiver. A release is final whatever its outcome.
+// was to replace, the lock is held with a lease that has lapsed; see unanswered.go. If it shows that this session
+// holds the lock with any other value, the machine releases the lock without naming a receiver. A release is final
+// whatever its outcome.
 //
 // # Limits
 //
 // The package does not choose which shards a node wants, so the package neither paces moves nor
 // waits for members after an outage. All nodes must use the same delay, so a node must restart if
 // its cluster's delay changes.
+//
+// # Tests
+//
+// Each scenario file in testdata demonstrates one rule. A simulation runs several machines against an authority that stalls, loses
+// its data and is restored. It gives them clocks of different rates, pauses them, and loses or delays their messages. After each
+// event, it checks that no two nodes would serve the same shard. Some runs have no shared store, so that only time keeps
+// two owners apart. Another test omits the rules one at a time, and requires the simulation to fail.
 package lease

@@ -13,6 +13,8 @@
 //     and a leave moves only the shards of the member that left.
 //   - A cordoned member keeps its shards and gets no new ones. A draining member
 //     gives up all its shards as soon as there is an active member to take them.
+//     If no member is active, the shards of a lost member stay unassigned.
+//   - Members are identified by their names, so a restart moves no shards.
 //   - The same record and the same members, in any order, give the same result.
 //
 // An assignment that is computed from the members alone cannot have the properties above, which is

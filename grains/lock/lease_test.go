@@ -72,7 +72,7 @@ func TestLeaseEndsOnTimeThroughReloads(t *testing.T) {
 	}
 }
 
-// TestCostOfALease checks that the steps of a lease end with its first renewal, and that watchers see none of them.
+// TestCostOfALease checks that the updates of a stored lease end with its first renewal, and that watchers see none of them.
 func TestCostOfALease(t *testing.T) {
 	t.Parallel()
 	const ttl = 30 * time.Second

@@ -49,7 +49,7 @@ const (
 // lockEntry is one owner's hold on a lock, or the owner's position in the queue.
 type lockEntry struct {
 	prev, next *lockEntry
-	run        *run // nil unless the entry is stored in a fragment
+	chunk      *chunk // nil unless the entry is stored in a fragment
 	owner      string
 	token      uint64
 	// handlerRun is the number of the handler's run that has the entry, or 0 if the owner was named; see takeover.go.
@@ -57,7 +57,7 @@ type lockEntry struct {
 	repeats    uint64 // counts the later requests that share the hold; see takeover.go
 	ttl        int64  // milliseconds
 	stored     int64  // the duration in the record. Invariant: it equals ttl unless the entry is held
-	due        int64  // the end of a lease's step, or else the deadline at which the lock removes the entry
+	due        int64  // the end of a lease's interval, or else the deadline at which the lock removes the entry
 	afterDue   int64  // the part of a lease that follows due; see lease.go
 	since      int64  // time at which a holder got the lock, or 0 if unknown
 	heapIndex  int32  // index in the heap
@@ -256,7 +256,7 @@ func (l *lock) expire(t *kind.Turn) (changed bool) {
 	for len(l.deadlines) > 0 && l.deadlines[0].due <= t.Now() {
 		e := l.deadlines[0]
 		if e.afterDue > 0 {
-			l.endStep(e, t.Now())
+			l.endInterval(e, t.Now())
 			continue
 		}
 		l.leave(t, e)
@@ -275,7 +275,7 @@ func (l *lock) start(now int64) {
 	l.reloaded = false
 	for _, e := range l.deadlines {
 		if e.state == held {
-			e.due = e.beginStep(now, e.stored)
+			e.due = e.beginInterval(now, e.stored)
 		} else {
 			e.away, e.due = true, now+min(e.ttl, gracePeriod)
 		}

@@ -239,8 +239,8 @@ func (l *lock) become(next *lock) error {
 	return nil
 }
 
-// decodeFields adds the fields of a record to the lock. The run is nil unless the record is a fragment.
-func (l *lock) decodeFields(record []byte, r *run) bool {
+// decodeFields adds the fields of a record to the lock. The chunk is nil unless the record is a fragment.
+func (l *lock) decodeFields(record []byte, c *chunk) bool {
 	return kind.EachField(record, func(field protowire.Number, v uint64, b []byte) bool {
 		switch {
 		case field == lockPermits && b == nil && v <= grains.MaxLockHolders:
@@ -248,9 +248,9 @@ func (l *lock) decodeFields(record []byte, r *run) bool {
 		case field == lockDue && b == nil:
 			l.armed = int64(v)
 		case field == lockHolders && b != nil:
-			return l.decodeEntry(&l.holders, b, r)
+			return l.decodeEntry(&l.holders, b, c)
 		case field == lockQueue && b != nil:
-			return l.decodeEntry(&l.queue, b, r)
+			return l.decodeEntry(&l.queue, b, c)
 		default:
 			return field > lockDue
 		}
@@ -258,8 +258,8 @@ func (l *lock) decodeFields(record []byte, r *run) bool {
 	})
 }
 
-func (l *lock) decodeEntry(to *entryList, record []byte, r *run) bool {
-	e := lockEntry{run: r}
+func (l *lock) decodeEntry(to *entryList, record []byte, c *chunk) bool {
+	e := lockEntry{chunk: c}
 	holder := to == &l.holders
 	if holder {
 		e.state = held
@@ -295,8 +295,8 @@ func (l *lock) decodeEntry(to *entryList, record []byte, r *run) bool {
 	}
 	l.bytes += len(e.owner) + entryBytes
 	l.link(to, &e)
-	if r != nil {
-		r.entries = append(r.entries, &e)
+	if c != nil {
+		c.entries = append(c.entries, &e)
 	}
 	return true
 }

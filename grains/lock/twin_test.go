@@ -145,7 +145,7 @@ func (w *twinLock) advance(until int64) {
 	}
 }
 
-// reload takes the rest of each lease from the real lock, and fails the test if that rest breaks the promise.
+// reload takes the remaining time of each lease from the real lock, and fails the test if that time breaks the promise.
 func (w *twinLock) reload(tb testing.TB, holders []*quernv1.LockHolder) {
 	tb.Helper()
 	for i := range w.holders {

@@ -15,13 +15,13 @@ var _ storage.Witness = (*Store)(nil)
 // and commits. A standby cannot take such a lock, and a primary that has lost its synchronous
 // standbys cannot complete the commit, so neither kind of server can confirm an epoch. Confirm
 // waits for commits and raises in progress. If another transaction locks a row for longer than
-// Options.LockTimeout, only that row's shard is Refused. With [storage.Glancing], it is a plain read.
+// Options.LockTimeout, only that row's shard is Refused. With [storage.AllowStale], it is a plain read.
 func (s *Store) Confirm(ctx context.Context, epochs []storage.ShardEpoch) []storage.Verdict {
 	verdicts := make([]storage.Verdict, len(epochs))
-	glancing := storage.IsGlancing(ctx)
+	stale := storage.StaleAllowed(ctx)
 	err := s.do(ctx, func(ctx context.Context, conn *pgx.Conn) error {
-		if glancing {
-			return s.glance(ctx, conn, epochs, verdicts)
+		if stale {
+			return s.confirmStale(ctx, conn, epochs, verdicts)
 		}
 		found, err := s.confirm(ctx, conn, epochs, s.sql.witness)
 		if sqlState(err) == codeLockNotAvailable {
@@ -57,11 +57,11 @@ func (s *Store) confirm(ctx context.Context, conn *pgx.Conn, epochs []storage.Sh
 	return found, nil
 }
 
-// glance sets the verdicts without locking any row. It ignores earlier epochs, because a raise may overtake the read.
-func (s *Store) glance(ctx context.Context, conn *pgx.Conn, epochs []storage.ShardEpoch, verdicts []storage.Verdict) error {
+// confirmStale sets the verdicts without locking any row. It ignores earlier epochs, because a raise may overtake the read.
+func (s *Store) confirmStale(ctx context.Context, conn *pgx.Conn, epochs []storage.ShardEpoch, verdicts []storage.Verdict) error {
 	found := make(map[uint32]uint64, len(epochs))
 	var b pgx.Batch
-	queueEpochs(&b, s.sql.glance, shardsOf(epochs), found)
+	queueEpochs(&b, s.sql.unlockedEpochs, shardsOf(epochs), found)
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return err
 	}

@@ -53,10 +53,10 @@ func TestConfirm(t *testing.T) {
 	if got[0].Status != storage.Refused || got[1].Status != storage.Done {
 		t.Errorf("while another one is raising: %+v", got)
 	}
-	got = confirm(storage.Glancing(t.Context()), s,
+	got = confirm(storage.AllowStale(t.Context()), s,
 		storage.ShardEpoch{Shard: 1, Epoch: 5}, storage.ShardEpoch{Shard: 2, Epoch: 5}, storage.ShardEpoch{Shard: 3, Epoch: 1})
 	if got[0].Status != storage.Done || got[1].Status != storage.Fenced || got[2].Status != storage.Done {
-		t.Errorf("a glance at a locked row, a later epoch and an earlier one: %+v", got)
+		t.Errorf("an unlocked read of a locked row, a later epoch and an earlier one: %+v", got)
 	}
 	if err := taker.Commit(t.Context()); err != nil {
 		t.Fatal(err)

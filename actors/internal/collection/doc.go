@@ -20,7 +20,8 @@
 // a turn costs nothing. If a commit fails, the runtime discards the whole [Grain].
 //
 // The Tx of a turn fails with kind.ErrMiss when it reaches a gap, or when the handler has read so
-// many entries that continuing would delay the shard. A handler that runs off the shard uses a
+// many entries that continuing would delay the shard. A panic then unwinds the handler. The miss is checked when the
+// handler returns, so a recover cannot hide it. The handler runs again off the shard, where it uses a
 // fork, which is a Tx that reads missing entries from the store. While a writable fork is open,
 // the runtime holds back the grain's other writes. A read-only fork holds nothing back, because it
 // is a snapshot: each turn that changes an entry adds the previous value to the fork's overlay. The

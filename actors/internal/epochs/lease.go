@@ -86,8 +86,8 @@ type LeaseRules struct {
 	Clock func() time.Duration
 	// ConfirmAll says that no lease proves anything, so that the store must confirm every reply.
 	ConfirmAll bool
-	// Doubted has the effect of ConfirmAll for as long as it is set.
-	Doubted atomic.Bool
+	// Distrusted has the effect of ConfirmAll for as long as it is set.
+	Distrusted atomic.Bool
 	// IgnoreEnd is for tests: replies are sent even after the lease has ended.
 	IgnoreEnd bool
 }
@@ -102,7 +102,7 @@ func (r *LeaseRules) Valid(t *LeaseTerm) bool {
 }
 
 // Trusts reports whether a valid lease proves ownership.
-func (r *LeaseRules) Trusts() bool { return !r.ConfirmAll && !r.Doubted.Load() }
+func (r *LeaseRules) Trusts() bool { return !r.ConfirmAll && !r.Distrusted.Load() }
 
 // Covers reports whether the replies of turns that ran under a term may be sent. now is a reading of the clock
 // from after those turns.

@@ -16,6 +16,17 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
+// A starting node reads the recorded shapes from all shards, and compares its own with each of them. A conflict counts if the
+// store has a value in the affected place, or if the check cannot tell. A shape is recorded whenever it differs from its kind's
+// latest, and is never changed or deleted, so the records show the order of deployments.
+//
+// A node that retires a version searches the kind's values, unless the latest shape has retired that version too. A search that
+// can only lead to a repeated warning reads a sample. A build that has passed before (typecheck_builds.go) is only warned of an
+// unreadable sample or a returned field, and starts even if a part of the store is away.
+//
+// Release 0.4.0 recorded only an outline of each shape. A program that matches such an outline may have run already, so its
+// first start only warns, and adds the details.
+
 const (
 	// A check that cannot read the store is repeated every typesRetry, until typesTimeout has passed.
 	typesRetry   = time.Second

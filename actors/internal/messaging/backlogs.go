@@ -19,8 +19,8 @@ import (
 type Backlog struct {
 	Kind, Key string
 	Shard     uint32
-	// Messages omits the excused ones, which wait on disk and slow nobody.
-	Messages, Excused int
+	// Messages omits the uncounted ones, which wait on disk and slow nobody.
+	Messages, Uncounted int
 	// Slows is set if the grain has no room for any sender. Barred has further senders for which it has none.
 	Slows  bool
 	Barred []Grain
@@ -84,7 +84,9 @@ func (b *Backlog) Delays(sender kind.Address, isAhead bool) bool {
 func (b *Backlog) isLarge() bool { return b.Messages >= reportedMessages || b.Large }
 
 // isSevere reports whether the backlog is of interest to operators.
-func (b *Backlog) isSevere() bool { return b.Messages >= reportedMessages || b.Slows || b.Excused > 0 }
+func (b *Backlog) isSevere() bool {
+	return b.Messages >= reportedMessages || b.Slows || b.Uncounted > 0
+}
 
 // IsStuck reports whether the grain has made no progress for so long that its senders continue.
 func (b *Backlog) IsStuck() bool { return !b.Stuck.IsZero() && time.Since(b.Stuck) >= 0 }
@@ -130,7 +132,7 @@ const Never = math.MaxInt64
 
 // Update adds, changes or removes the entry of a grain, given its current backlog. It derives the fields Moved and Stuck from the times.
 func (b *Backlogs) Update(at kind.Address, was *ReportedBacklog, now Backlog, times BacklogTimes) {
-	total := int32(min(now.Messages+now.Excused, math.MaxInt32))
+	total := int32(min(now.Messages+now.Uncounted, math.MaxInt32))
 	if total == 0 || (!now.isSevere() && !now.Large && len(now.Barred) == 0) {
 		if was.Listed() {
 			*was = ReportedBacklog{}
@@ -198,7 +200,7 @@ func (b *Backlogs) Largest(limit int) []Backlog {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	all := slices.SortedFunc(maps.Values(b.grains), func(x, y Backlog) int {
-		return cmp.Or(cmp.Compare(y.Messages+y.Excused, x.Messages+x.Excused), cmp.Compare(x.Key, y.Key), cmp.Compare(x.Kind, y.Kind))
+		return cmp.Or(cmp.Compare(y.Messages+y.Uncounted, x.Messages+x.Uncounted), cmp.Compare(x.Key, y.Key), cmp.Compare(x.Kind, y.Kind))
 	})
 	all = slices.DeleteFunc(all, func(one Backlog) bool { return !one.isSevere() || len(one.Line) > 0 })
 	return all[:min(len(all), limit)]

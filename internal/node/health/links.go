@@ -12,6 +12,26 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
+// This file decides whether a node is sick because of its links or its processors; package controller then makes it step aside.
+// Nodes answer each probe with what they have measured, so a node also learns that its peers cannot reach it.
+//
+//	A link is cut in either direction,   For 5 s, no probe is answered within a second. A busy node waits 7 s.
+//	or loses large packets.
+//	A link keeps failing.                Six of the last 32 probes have failed, in three separate outages, while
+//	                                     another link is steady.
+//	A link is slow.                      For about 8 s, a round trip takes four times as long as those of the
+//	                                     fastest node, and at least 200 ms.
+//	The processors are slow.             For about 8 s, the node waits for one four times as long as those round
+//	                                     trips take, and at least 50 ms.
+//
+// Both ends of a bad link apply the same rule, so they agree without hearing each other. The end with more bad links steps aside.
+// In a tie, it is the one without Consul or the store, then the one without shards, then the one with the later name. A node gives
+// way only if a third node can use the other end, or if it has lost most of its peers, because the other end may be dead. At
+// most half of the nodes are aside at a time.
+//
+// Each second, a node sends a probe of 9 KiB to PostgreSQL and to five other nodes at most, plus those with doubtful links. Beyond
+// six nodes, every three further ones add a second to the search for a single bad link.
+
 const (
 	// A link is cut if its last cutProbes probes have failed.
 	cutProbes = 3

@@ -32,13 +32,13 @@ func backlogFindings(backlogs []actors.Backlog) (found findings) {
 	for _, b := range backlogs {
 		effect := ""
 		switch {
-		case b.IsStuck() || b.Excused > 0:
+		case b.IsStuck() || b.Uncounted > 0:
 			effect = ": it has been stuck, so they wait on disk"
 		case b.Slows:
 			effect = ": its senders get OVERLOADED"
 		}
-		one := found.add(problem.GrainBacklog, "about %d messages are waiting at %s/%s%s", b.Messages+b.Excused, b.Kind, b.Key, effect)
-		one.Urgent = b.Slows || b.Excused > 0
+		one := found.add(problem.GrainBacklog, "about %d messages are waiting at %s/%s%s", b.Messages+b.Uncounted, b.Kind, b.Key, effect)
+		one.Urgent = b.Slows || b.Uncounted > 0
 		one.Kind, one.Key = b.Kind, b.Key
 	}
 	return found

@@ -240,7 +240,7 @@ func drawSettings(d dice) settings {
 		confirmed:  d.oneIn(6),
 		standby:    d.oneIn(3),
 		mail: actors.MailLimits{
-			Parcel: oneOf(d, 1, 3, 0), Backlog: oneOf(d, 4, 30, 0), FirstRetry: oneOf(d, 10*ms, 100*ms, 0), Chain: runawayChain,
+			Delivery: oneOf(d, 1, 3, 0), Backlog: oneOf(d, 4, 30, 0), FirstRetry: oneOf(d, 10*ms, 100*ms, 0), Chain: runawayChain,
 			Window: oneOf(d, 1, 4, 16, 0),
 		},
 		dedup: actors.DedupLimits{

@@ -11,7 +11,8 @@ import (
 
 // A handler can start a goroutine that ends the process after the handler has returned. That repeats by itself if the
 // handler belongs to a periodic reminder, or to a reminder that sets itself again. After repeated losses, the reminders
-// of one grain and method therefore share an additional mark, which outlasts their handlers.
+// of one grain and method therefore share an additional mark, which outlasts their handlers. That lasts for ten
+// minutes after the last loss.
 
 // reminderMarkFor is how long the process must outlive the first of those reminders to clear them.
 const reminderMarkFor = 10 * second

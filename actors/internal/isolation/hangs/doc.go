@@ -34,4 +34,7 @@
 // write. The shard then reads the wait-for graph, starting at that grain. An edge counts only if
 // the grains at both ends report the wait. Every shard on the cycle finds the cycle, but only the
 // queued call whose caller has the greatest ID fails, so the other handlers continue.
+//
+// A call also fails at once if it would wait for a lock that one of its callers holds. The search, which begins after
+// 200 ms, does not follow waits for locks, so any other cycle through a lock ends only with a deadline.
 package hangs
