@@ -1,3 +1,3 @@
-// Package arch enforces the import rules in docs/architecture.md. The package also checks that
+// Package arch enforces the import rules in docs/internals/tree.md. The package also checks that
 // each part of a shard in package actors accesses only its own fields.
 package arch
