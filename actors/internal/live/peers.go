@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/sys/wake"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -16,8 +17,8 @@ import (
 const (
 	// collectTimeout is how long a run waits for a node's notices, before it reads that node's shards afresh.
 	collectTimeout = time.Second
-	// followPause separates two requests that wait for notices, and failurePause follows one that has failed.
-	followPause  = 5 * time.Millisecond
+	// followEvery separates the starts of two requests that wait for notices, and failurePause follows one that has failed.
+	followEvery  = 5 * time.Millisecond
 	failurePause = 500 * time.Millisecond
 )
 
@@ -57,20 +58,15 @@ func (qs *Queries) updatePeers() {
 	}
 }
 
-// follow delivers a node's notices as they arise.
+// follow delivers a node's notices as they arise. After a request that has waited, it makes the next one at once, because
+// a pause would wake an idle process a second time for each commit.
 func (qs *Queries) follow(ctx context.Context, p *peer) {
-	pause := time.NewTimer(followPause)
-	defer pause.Stop()
-	for {
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			return
-		}
+	for pause := followEvery; wake.After(pause, ctx.Done()); {
+		began := time.Now()
 		if qs.fetch(ctx, p, true) == nil {
-			pause.Reset(failurePause)
+			pause = failurePause
 		} else {
-			pause.Reset(followPause)
+			pause = followEvery - time.Since(began)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/sys/wake"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -92,6 +93,31 @@ func TestNoChangeGoesUnnoticed(t *testing.T) {
 					t.Error("the grain counts as unchanged")
 				}
 			})
+		})
+	}
+}
+
+func TestOnlyFrequentNoticesArePaced(t *testing.T) {
+	t.Parallel()
+	for wait, want := range map[time.Duration]time.Duration{0: followEvery, time.Millisecond: followEvery, time.Second: time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			starts := make(chan time.Time)
+			fetch := func(ctx context.Context, _ *quernv1.PeerServiceNoticesRequest) (*quernv1.PeerServiceNoticesResponse, error) {
+				select {
+				case starts <- time.Now():
+					wake.After(wait, ctx.Done())
+				case <-ctx.Done():
+				}
+				return &quernv1.PeerServiceNoticesResponse{Epochs: []uint64{1}}, ctx.Err()
+			}
+			hub := New(Config{Shards: 1})
+			defer hub.Close(errRunEnded)
+			qs := NewQueries(hub, QueriesConfig{Kinds: new(catalog.Catalog), Processors: 1})
+			go qs.follow(t.Context(), &peer{fetch: fetch, epochs: make([]uint64, 1)})
+			first := <-starts
+			if got := (<-starts).Sub(first); got != want {
+				t.Errorf("requests that take %v are %v apart, want %v", wait, got, want)
+			}
 		})
 	}
 }
