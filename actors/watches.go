@@ -65,7 +65,9 @@ type watcher struct {
 
 // Watch calls the callback with the grain's current state, and then with every change. Events are
 // durable and arrive in order, but a slow caller gets only the latest event. If the argument idle
-// is not 0, the callback gets a heartbeat after that much time without an event.
+// is not 0, the callback gets a heartbeat after that much time without an event. An event is the
+// state that a commit has written, so it can repeat the previous one. Evicting the grain does not
+// end the watch.
 //
 // Watch returns when ctx is done, the callback returns an error, or the shard ends its watches. The
 // shard ends watches with STOPPING or NOT_OWNER, and uses NOT_OWNER even if the shard is only

@@ -132,7 +132,8 @@ const granted = `locktype = 'advisory' AND granted
 // server may never learn that the client has gone.
 //
 // The abandoned sessions are recognized by a shared advisory lock that, like the main lock, lasts
-// as long as the session. If the server does not let this role terminate sessions, the lockKeeper has
+// as long as the session. A process ID would not do, because a pooler can give the same server process to
+// another client. If the server does not let this role terminate sessions, the lockKeeper has
 // to wait for the abandoned sessions to end.
 func (k *lockKeeper) terminateLostSessions(ctx context.Context, conn *pgx.Conn) error {
 	if _, err := conn.Exec(ctx, `SELECT pg_advisory_lock_shared($1)`, k.mark); err != nil {
