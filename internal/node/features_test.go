@@ -66,6 +66,35 @@ func besideAStoppedNode(t *testing.T, setUp func(*members), test func(w *members
 	}
 }
 
+// TestNewFollowerBesideThePreviousRelease tells a copy by its order. The previous release cannot read the cursors of a copy.
+func TestNewFollowerBesideThePreviousRelease(t *testing.T) {
+	t.Parallel()
+	put := grains.Write[int, int]("Note", "Put")
+	notes := func(w *members) {
+		w.kinds = []*grains.Kind{grains.New("Note", grains.OnWrite(put, func(s *struct{ N int }, _ *grains.Turn, n int) (int, error) {
+			s.N = n
+			return n, nil
+		})).TrackChanges()}
+	}
+	besideAStoppedNode(t, notes, func(w *members, p *testnode.Process) {
+		for _, key := range []string{"{tag}b", "{tag}a"} {
+			if _, err := put.Call(w.Context(), p, key, 1); err != nil {
+				w.Fatal(err)
+			}
+		}
+		want := "{tag}b"
+		if w.record().Features.Has(node.Release) {
+			want = "{tag}a"
+		}
+		for page, err := range grains.Changes[struct{ N int }](w.Context(), testnode.FewChanges{To: p, Limit: 1}, "Note", "") {
+			if err != nil || len(page.Changes) != 1 || page.Changes[0].Key != want {
+				w.Errorf("the first page has %v, %v; want %s", page.Changes, err, want)
+			}
+			break
+		}
+	})
+}
+
 func TestFirstTaskAndTransactionBesideAStoppedNode(t *testing.T) {
 	t.Parallel()
 	type till struct{ Cents int }

@@ -33,12 +33,23 @@ type place struct {
 	since int64
 	// numbers holds, for each shard, the number up to which the follower has seen all changes.
 	numbers []uint64
+	// copying is set while the follower has yet to copy states with those numbers; see changes_copy.go.
+	copying *copyPosition
 }
+
+// copyMark begins a place that has a copyPosition. It is a needlessly long varint, so no other place begins with it.
+const copyMark = "\x80\x00"
 
 // encode writes each number as the difference from the one before, because most shards share an epoch.
 // A shard without changes takes one byte.
 func (p *place) encode() []byte {
-	b, last := binary.AppendVarint(nil, p.since), uint64(0)
+	var b []byte
+	if at := p.copying; at != nil {
+		b = binary.BigEndian.AppendUint32([]byte(copyMark), at.shard)
+		b = append(binary.AppendUvarint(b, uint64(len(at.key))), at.key...)
+	}
+	b = binary.AppendVarint(b, p.since)
+	last := uint64(0)
 	for _, n := range p.numbers {
 		if n == 0 {
 			b = append(b, 0)
@@ -54,6 +65,13 @@ func (p *place) encode() []byte {
 }
 
 func decodePlace(b []byte) (p place, ok bool) {
+	if rest, copies := bytes.CutPrefix(b, []byte(copyMark)); copies && len(rest) >= 4 {
+		var key []byte
+		if key, b, ok = record.CutName(rest[4:]); !ok {
+			return place{}, false
+		}
+		p.copying = &copyPosition{shard: binary.BigEndian.Uint32(rest), key: string(key)}
+	}
 	var width int
 	if p.since, width = binary.Varint(b); width <= 0 {
 		return place{}, false
@@ -108,10 +126,6 @@ var errOtherStore = failure.New(failure.CursorAhead,
 	"the cursor belongs to another store, or the store has been restored or has lost commits since; discard the copy of the grains, and start again with an empty cursor")
 
 // Changes returns a page of the changes of a kind. The limit of the request must be positive.
-//
-// The entries of a shard are not read from a snapshot: a grain can move to a higher number while the scan
-// is between the two. So the scan goes beyond the shard's highest number, or a busy grain would never be
-// delivered. But the cursor does not pass that number, because the scan may have missed later entries.
 func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeyServiceChangesRequest) (*quernv1.KeyServiceChangesResponse, error) {
 	index := kind.Index{Name: kind.Changes}
 	if !slices.Contains(k.Indexes(), index) {
@@ -122,8 +136,12 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 	if err != nil {
 		return nil, err
 	}
-	marked := make(markers, s.Shards)
-	shards, current, err := s.findAcknowledged(ctx, k.Name(), at, int(in.GetLimit()), marked)
+	marked, limit := make(markers, s.Shards), int(in.GetLimit())
+	perShard := recordsPerShard(limit, s.Shards)
+	if in.GetAfter() == "" || at.copying != nil {
+		perShard = min(perShard, fewChanges)
+	}
+	shards, current, err := s.findAcknowledged(ctx, k.Name(), at, perShard, limit, marked)
 	if err != nil {
 		return nil, err
 	}
@@ -141,21 +159,53 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 	if stuck {
 		return nil, unbuilt
 	}
-	if err := s.readBacklogs(ctx, k.Name(), shards, int(in.GetLimit())); err != nil {
-		return nil, err
+	if in.GetAfter() == "" && unbuilt == nil && s.startsCopy(shards, limit) {
+		at.beginCopy(shards)
 	}
-	hits, err := s.readHits(ctx, k.Name(), interleave(shards, int(in.GetLimit())), nil, nil)
+	page, complete := &changesPage{kind: k, binary: in.GetBinary()}, false
+	if at.copying != nil {
+		err = s.copyStates(ctx, &at, page, limit)
+	} else {
+		complete, err = s.followEntries(ctx, &at, shards, page, limit)
+	}
 	if err != nil {
 		return nil, err
 	}
-	complete := at.advance(shards, hits)
 	if complete {
 		at.since = now.UnixMilli()
 	}
 	c.store = s.storeAt(at, shards)
 	out := &quernv1.KeyServiceChangesResponse{Cursor: c.encode(at.encode()), CaughtUp: complete && current && unbuilt == nil}
-	out.Changes, err = s.describeChanges(ctx, k, hits, in.GetBinary())
+	out.Changes, err = page.finish(ctx, s)
 	return out, err
+}
+
+// followEntries fills a page with the grains that the entries name, moves the place past them, and reports whether the page has
+// completed every shard.
+//
+// The entries of a shard are not read from a snapshot: a grain can move to a higher number while the scan
+// is between the two. So the scan goes beyond the shard's highest number, or a busy grain would never be
+// delivered. But the place does not pass that number, because the scan may have missed later entries.
+func (s *Scanner) followEntries(ctx context.Context, at *place, shards []shardChanges, page *changesPage, limit int) (complete bool, _ error) {
+	name := page.kind.Name()
+	if err := s.readBacklogs(ctx, name, shards, limit); err != nil {
+		return false, err
+	}
+	hits, err := s.readHits(ctx, name, interleave(shards, limit), nil, nil)
+	if err != nil {
+		return false, err
+	}
+	// A scan meets a grain twice if the grain changes meanwhile. Each read of its state is later than the
+	// scan, so any one of them will do.
+	seen := make(map[string]bool, len(hits))
+	page.reserve(len(hits))
+	for _, h := range hits {
+		if !seen[h.key] {
+			seen[h.key] = true
+			page.add(h.key, max(h.header.Change, binary.BigEndian.Uint64(h.position)), h.state)
+		}
+	}
+	return at.advance(shards, hits), nil
 }
 
 // storeAt returns a fingerprint of the store, and of the lineages of the shards from which a follower has seen
@@ -345,34 +395,4 @@ func (p *place) advance(shards []shardChanges, hits []*hit) (complete bool) {
 		p.numbers[i] = max(p.numbers[i], reached)
 	}
 	return complete
-}
-
-// describeChanges returns the latest state of each grain that the hits name.
-func (s *Scanner) describeChanges(ctx context.Context, k kind.Indexer, hits []*hit, binaryStates bool) ([]*quernv1.ChangedGrain, error) {
-	// A scan meets a grain twice if the grain changes meanwhile. Each read of its state is later than the
-	// scan, so any one of them will do.
-	seen := make(map[string]bool, len(hits))
-	hits = slices.DeleteFunc(hits, func(h *hit) bool {
-		again := seen[h.key]
-		seen[h.key] = true
-		return again
-	})
-	changes, out := make([]quernv1.ChangedGrain, len(hits)), make([]*quernv1.ChangedGrain, len(hits))
-	for i, h := range hits {
-		out[i] = &changes[i]
-		out[i].Key, out[i].Deleted = h.key, len(h.state) == 0
-		out[i].Version = max(h.header.Change, binary.BigEndian.Uint64(h.position))
-	}
-	if err := s.present(ctx, k, hits, binaryStates); err != nil {
-		return nil, err
-	}
-	for i, h := range hits {
-		out[i].StateVersion = k.StateVersion()
-		if h.isJSON {
-			out[i].State = string(h.state)
-		} else {
-			out[i].BinaryState = h.state
-		}
-	}
-	return out, nil
 }

@@ -29,21 +29,18 @@ var errLostChanges = failure.New(failure.CursorAhead,
 
 // findAcknowledged is like findChanges, for a page of the given size. It also reports whether the entries include
 // those of all transactions that were acknowledged before the call.
-func (s *Scanner) findAcknowledged(ctx context.Context, name string, at place, pageSize int, marked markers) (shards []shardChanges, current bool, err error) {
-	limit := recordsPerShard(pageSize, s.Shards)
+func (s *Scanner) findAcknowledged(ctx context.Context, name string, at place, limit, pageSize int, marked markers) (shards []shardChanges, current bool, err error) {
 	shards, err = s.findChanges(ctx, name, at, limit, marked)
 	if err != nil {
 		return nil, false, err
 	}
 	var held []hit
-	hits, more := 0, false
+	mayCatchUp := at.copying == nil && fitsPage(shards, pageSize)
 	for i := range shards {
-		of := &shards[i]
-		held = append(held, of.held...)
-		hits += len(of.hits)
-		more = more || of.more || len(of.held) == maxHeld
+		held = append(held, shards[i].held...)
+		mayCatchUp = mayCatchUp && len(shards[i].held) < maxHeld
 	}
-	if !more && hits <= pageSize { // otherwise the page cannot catch up anyway
+	if mayCatchUp {
 		current, err = s.awaitHeld(ctx, name, held)
 		if err != nil {
 			return nil, false, err
@@ -54,6 +51,17 @@ func (s *Scanner) findAcknowledged(ctx context.Context, name string, at place, p
 		shards, err = s.findChanges(ctx, name, at, limit, marked)
 	}
 	return shards, current, err
+}
+
+// fitsPage reports whether a page of the given size can have all entries of the shards.
+func fitsPage(shards []shardChanges, pageSize int) bool {
+	for i := range shards {
+		pageSize -= len(shards[i].hits)
+		if shards[i].more {
+			return false
+		}
+	}
+	return pageSize >= 0
 }
 
 // awaitHeld reports whether some entries of kind.Held are deleted within heldTimeout. The commit that

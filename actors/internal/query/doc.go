@@ -32,6 +32,7 @@
 //
 // A follower's cursor has a number for each shard, and a request reads the entries of kind.Changes above those numbers. If the store
 // is a storage.Stamper, the scanner remembers each shard that had nothing for a number, and does not read it again until its stamp changes.
+// A new follower first copies the states; see changes_copy.go.
 //
 // # Consistency of an export
 //

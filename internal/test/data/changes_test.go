@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/memory"
@@ -148,6 +149,66 @@ func TestSmallPagesOfChanges(t *testing.T) {
 				t.Errorf("limit %d: got %d grains", limit, len(seen))
 			}
 		}
+	})
+}
+
+// TestNewFollowerCopiesTheStates writes between the pages of a copy, before and behind its position.
+func TestNewFollowerCopiesTheStates(t *testing.T) {
+	t.Parallel()
+	for seed := range seeds.Each(t, 4) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		bubble.Run(t, withShards(pick[uint32](random, 1, 8)), func(t *testing.T, r *rig) {
+			r.Deploy(orders().TrackChanges())
+			bubble.Pass(time.Second)
+			states := make(map[string]order)
+			for range 100 {
+				r.writeRandomly(random, states)
+			}
+			p := &projection{states: make(map[string]order), versions: make(map[string]uint64)}
+			pages := 0
+			writing := invokerFunc(func(ctx context.Context, op *handles.Operation) error {
+				pages++
+				if pages < 10 {
+					r.writeRandomly(random, states)
+					r.writeRandomly(random, states)
+				}
+				if pages == 10 {
+					r.readAll(states)
+				}
+				return testnode.FewChanges{To: r, Limit: 2}.Invoke(ctx, op)
+			})
+			p.follow(t.Context(), t, writing, true)
+			if pages < 10 || !reflect.DeepEqual(p.states, states) {
+				t.Fatalf("after %d pages, the projection has %d grains, and there are %d:\n%v\n%v", pages, len(p.states), len(states), p.states, states)
+			}
+		})
+	}
+}
+
+type invokerFunc func(context.Context, *handles.Operation) error
+
+func (f invokerFunc) Invoke(ctx context.Context, op *handles.Operation) error { return f(ctx, op) }
+
+// TestCopyFollowsTheStoredOrder also repeats a page, and deletes grains on both sides of its cursor.
+func TestCopyFollowsTheStoredOrder(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders().TrackChanges())
+		bubble.Pass(time.Second)
+		for _, key := range strings.Fields("g f e d c b a") {
+			r.set(key, order{Cents: 1})
+		}
+		few := testnode.FewChanges{To: r, Limit: 3}
+		first := wantChanges(t, few, "", "a b c")
+		wantChanges(t, few, first, "d e f")
+		for _, key := range []string{"b", "e"} {
+			if _, err := remove.Call(t.Context(), r, key, struct{}{}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		second := wantChanges(t, few, first, "d -e f")
+		copied := wantChanges(t, few, second, "g")
+		wantChanges(t, few, copied, "-b -e")
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/test/spec"
 )
 
@@ -236,7 +237,7 @@ func (r *release[S, V]) scanFloats(ctx context.Context, to handles.Invoker) (lis
 
 // catchUp applies changes to a follower's copy until it has caught up.
 func (r *release[S, V]) catchUp(ctx context.Context, to handles.Invoker, f *follower) error {
-	for page, err := range grains.Changes[S](ctx, to, kindName, f.cursor) {
+	for page, err := range grains.Changes[S](ctx, testnode.FewChanges{To: to, Limit: 2}, kindName, f.cursor) {
 		if err != nil {
 			return err
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 )
 
 // indexes is the workload for indexes and changes. Each seller owns some adverts, and repeats every write
@@ -40,6 +41,7 @@ type indexes struct {
 	versions  map[string]uint64
 	cursor    grains.Cursor
 	mayBeVoid bool // the store may have been replaced since the cursor was issued
+	rounds    int
 }
 
 const (
@@ -113,9 +115,18 @@ func (c *indexes) begin() int {
 		s := &seller{prefix: fmt.Sprintf("advert%d-", i), screen: c.screens[i]}
 		c.roles <- s.operate
 	}
-	c.roles <- func(k *worker) { k.try(func(ctx context.Context) error { return c.follow(ctx, k.client) }) }
+	c.roles <- c.catchUp
 	c.roles <- c.place
 	return sellers + 2
+}
+
+// catchUp is the follower's step. Now and then, it discards its copy first, so that it also begins during faults.
+func (c *indexes) catchUp(k *worker) {
+	c.rounds++
+	if c.rounds%20 == 0 {
+		c.cursor = ""
+	}
+	k.try(func(ctx context.Context) error { return c.follow(ctx, k.client) })
 }
 
 // place creates two adverts of the agency.
@@ -283,7 +294,7 @@ func (c *indexes) follow(ctx context.Context, to *client.Client) error {
 		c.copied, c.versions = make(map[string]advert), make(map[string]uint64)
 	}
 	due := c.unseen()
-	for page, err := range grains.Changes[advert](ctx, to, "Advert", c.cursor) {
+	for page, err := range grains.Changes[advert](ctx, testnode.FewChanges{To: to, Limit: 16}, "Advert", c.cursor) {
 		switch {
 		case errors.Is(err, failure.CursorAhead) && c.mayBeVoid:
 			c.cursor, c.mayBeVoid = "", false

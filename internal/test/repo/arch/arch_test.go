@@ -65,7 +65,7 @@ var layers = map[string][]string{
 	"internal/test/ratchet":        {"messages", "handles", "client", "grains", "workflow", "."},
 	"internal/test/rig/adds":       {"client", "handles"},
 	"internal/test/rig/faultstore": {"storage"},
-	"internal/test/rig/testnode":   {"grains", "cluster", "storage"},
+	"internal/test/rig/testnode":   {"messages", "handles", "grains", "cluster", "storage"},
 }
 
 // This variable lists the directories that any code may import, except the code in messages/.
