@@ -21,7 +21,7 @@ const (
 	// atArrival: a call that may run user code has left the mailbox (call).
 	atArrival admissionPoint = iota
 	// atFastPath: a plain call, a command of a batch or a message that has just been delivered could run at once.
-	// Unless it is admitted, it takes the ordinary path (grain, kindIndex, resent).
+	// Unless it is admitted, it takes the ordinary path (grain, kindIndex).
 	atFastPath
 	// atDryRun: a waiting write could get a dry run, to find the entries that it needs (grain, resent).
 	atDryRun
@@ -161,9 +161,9 @@ func (ad *admission) admitArrival(c *call) bool {
 	return ad.admitCall(&admissionRequest{at: atArrival, call: c})
 }
 
-// admitFastPath reports whether a handler may run on a path on which it cannot wait.
-func (ad *admission) admitFastPath(g *grain, kindIndex int, resent bool) bool {
-	return ad.decide(&admissionRequest{at: atFastPath, grain: g, kindIndex: kindIndex, resent: resent}).admitted()
+// admitFastPath reports whether a handler may run on a path on which it cannot wait. No resent call takes such a path.
+func (ad *admission) admitFastPath(g *grain, kindIndex int) bool {
+	return ad.decide(&admissionRequest{at: atFastPath, grain: g, kindIndex: kindIndex}).admitted()
 }
 
 // admitInboxes reports whether the shard may process messages and start tasks.

@@ -111,6 +111,7 @@ type rare struct {
 	steps          []Step         // set if the kind is a Composer
 	txn            *transaction   // set if the steps take effect together
 	short          bool           // the call must finish quickly; see Operation.Short
+	resentKeyed    bool           // the call is a resent write with an idempotency key; see doubtRefusal
 
 	// The call's turns set these fields.
 	wroteOthers bool          // an earlier run of the slow handler may have written to other grains

@@ -245,7 +245,7 @@ func (ml *mail) deliver(msg *message, by *call) {
 	if !inMemory {
 		return
 	}
-	if by == nil || ib.size() > 1 || ib.called || !ml.canHandle(g, ib) || (s.checksActive() && !s.admission.admitFastPath(g, index, false)) {
+	if by == nil || ib.size() > 1 || ib.called || !ml.canHandle(g, ib) || (s.checksActive() && !s.admission.admitFastPath(g, index)) {
 		ml.scheduleTurn(index, g)
 		return
 	}
@@ -272,7 +272,7 @@ func (ml *mail) handle(g *grain, ib *inbox, msg *message, c *call) bool {
 	if c.finished {
 		opened = c.slow.of
 	} else {
-		if msg.GetFailures() > 0 {
+		if msg.GetFailures() > 0 && !msg.putOff() {
 			msg.Failure = cmp.Or(msg.GetFailure(), "its handler did not return")
 			ml.markChanged(g, msg) // store the last failure, since this run may not return either
 		}

@@ -10,6 +10,7 @@ import (
 
 // A message whose handler fails holds back the later messages of its sender. They must not fill the inbox, which
 // all senders need. So the failing senders of an inbox share a much lower limit, beyond which it has no room for them.
+// A message that its handler has put off counts as failing here, because it holds back just as many.
 
 // failingSenders describes the other grains that have a failing message in an inbox.
 type failingSenders struct {
@@ -69,10 +70,10 @@ func (f *failingSenders) forget(msg *message) {
 
 // note is called after a message has been added or has changed. The argument "among" includes all messages of its sender in the inbox.
 func (f *failingSenders) note(g *grain, msg *message, among []*message, now int64) {
-	if msg.failedAt == 0 && msg.GetFailure() != "" {
+	if msg.failedAt == 0 && (msg.GetFailure() != "" || msg.putOff()) {
 		msg.failedAt = max(1, now)
 	}
-	if !msg.failsItself() {
+	if !msg.failsItself() && !msg.putOff() {
 		f.forget(msg)
 		return
 	}

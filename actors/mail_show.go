@@ -221,6 +221,8 @@ func (ml *mail) describe(g *grain, msg *message) inspect.MessageInfo {
 		one.Status = "queued"
 	case msg.GetRefusal() != nil:
 		one.Status, one.Why = "refused", record.RefusalOf(msg.GetRefusal()).Error()
+	case msg.putOff():
+		one.Failures = 0
 	case msg.GetFailures() > 0, msg.GetFailure() != "":
 		one.Status = "failed"
 	case msg.waitsToLeave(g) && msg.GetTask() == nil:

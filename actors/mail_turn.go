@@ -247,8 +247,13 @@ func (ml *mail) beginRun(msg *message, c *call) openedMessage {
 // for a retry or for an operator.
 func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 	s := ml.shard
+	e, _ := err.(*failure.Error)
+	if e.NotNow() && (!msg.isEntry() || !s.subscriptions.overflows(ib)) {
+		ml.retryAfter(g, msg, e.RetryAfter)
+		return
+	}
 	var refused *failure.Error
-	if e, ok := err.(*failure.Error); ok && e.Reason == failure.Refused && msg.GetRefusal() == nil {
+	if e != nil && e.Reason == failure.Refused && msg.GetRefusal() == nil {
 		refused = e
 	}
 	if refused != nil && msg.isEntry() && !s.subscriptions.mayRefuse(g, msg) {
@@ -294,6 +299,19 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 			msg.Failures = min(msg.GetFailures(), 3) // retry at least every 8 s
 		}
 	}
+}
+
+// retryAfter keeps a message whose handler has said "not now". Like a failed message, it holds back the later ones of its
+// sender. But it has no error, so it is not reported, and never counts as stuck.
+func (ml *mail) retryAfter(g *grain, msg *message, delay time.Duration) {
+	msg.Failures, msg.Failure = 1, ""
+	msg.NextAtMs = ceilMillis(time.UnixMilli(ml.shard.now()).Add(delay))
+	ml.markChanged(g, msg)
+}
+
+// putOff reports whether the last run of a message has ended in retryAfter.
+func (msg *message) putOff() bool {
+	return msg.GetFailures() == 1 && msg.GetFailure() == "" && !msg.awaitsAttempt()
 }
 
 // isTemporary reports whether a handler's error is retryable. An error is retryable only if the

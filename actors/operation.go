@@ -231,6 +231,7 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	} else if op.IdempotencyKey != "" { // every retry still has the same ID
 		c.identity = kind.Identity{Of: op.IdempotencyKey, Grain: true}
 	}
+	c.resentKeyed = op.Info.IsResent() && op.IdempotencyKey != "" && !op.ReadOnly && !r.kinds[index].reads(op.Command)
 	c.keptFor = op.KeptFor
 	c.short = op.Short
 	if op.Guard != nil && (op.ReadOnly || r.kinds[index].reads(op.Command)) {

@@ -64,7 +64,7 @@ func (s *shard) turn(g *grain, c *call, refusal error) {
 		return
 	}
 	var flags grainFlags
-	identified := false
+	final := false // the turn must not run again, even if it has changed nothing
 	if !c.plain {
 		if c.finished {
 			s.waits.leaveSlow(c.slow)
@@ -73,12 +73,12 @@ func (s *shard) turn(g *grain, c *call, refusal error) {
 			s.waits.cancel(g, c) // remove the call's entry from the state, because no other call waits under the same name
 		}
 		changed, err = s.keepResult(g, c, changed, err)
-		if c.client != nil {
+		if c.numbered {
 			flags = c.client.flags
 		}
-		identified = c.client != nil || c.idempotencyKey != ""
+		final = c.hasKept(err) || (c.finished && (c.client != nil || c.idempotencyKey != ""))
 	}
-	c.wrote = changed || identified || s.effects.writes()
+	c.wrote = changed || final || s.effects.writes()
 	behind := s.effects.apply(s, g, changed, before)
 	if !c.plain && c.wrote && s.isSwitch(c) {
 		s.gate.useReserve()
@@ -119,6 +119,10 @@ func (s *shard) keepResult(g *grain, c *call, changed bool, err error) (bool, er
 	}
 	return changed, err
 }
+
+// hasKept reports whether keepResult has stored the result of a call's turn. Otherwise a turn without
+// changes needs no commit, and is answered like a read.
+func (c *call) hasKept(err error) bool { return c.numbered || (c.idempotencyKey != "" && isKept(err)) }
 
 // unencodedReply returns the error for a turn that was undone because its reply cannot be encoded.
 func unencodedReply(cause error) error {

@@ -41,8 +41,8 @@ func (c *call) blocks() bool { return c.waits || c.probing }
 // ended reports whether the caller has a result or has given up.
 func (c *call) ended() bool { return c.state == commandAnswered || c.state == commandAbandoned }
 
-// resent reports whether an earlier try of the call may have crashed a node. Such a call is sent as a single
-// operation, which can say so. c may be nil.
+// resent reports whether an earlier try of the call may have crashed a node, or may still arrive. Such a call is sent as a
+// single operation, which can say so. Otherwise the shard would not store its refusal. c may be nil.
 func (c *call) resent() bool {
 	return c != nil && c.maybeApplied && (c.method.Kind == invoke.KindGrain || c.method.Kind == handles.KindTransaction)
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/invoke"
@@ -20,7 +21,7 @@ func (e *engine) onError(c *call, err *failure.Error) {
 	case err.Reason == failure.Slow && c.method == invoke.GrainWrite:
 		e.sendSlow(c)
 		return
-	case err.Reason.Outcome() == failure.Unknown && err.Reason != failure.Internal && err.Reason != failure.Purged && c.repeatable():
+	case maySettle(err) && c.repeatable():
 		c.maybeApplied = true
 	case !err.Retryable() || (c.method == invoke.GrainPoll && (err.Reason == failure.TooManyFollowers || err.Reason == failure.StateTooNew)):
 		// These refusals of a poll are not retried here, so that a new watcher or follower fails quickly.
@@ -34,6 +35,11 @@ func (e *engine) onError(c *call, err *failure.Error) {
 		return
 	}
 	e.retry(c, pause, err)
+}
+
+// maySettle reports whether an error leaves the outcome unknown, and another try could tell it.
+func maySettle(err *failure.Error) bool {
+	return err.Reason.Outcome() == failure.Unknown && err.Reason != failure.Internal && err.Reason != failure.Purged && !tag.Refused.In(err)
 }
 
 // sendSlow resends a call whose method turned out to have a slow handler. The call is resent as

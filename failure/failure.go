@@ -55,7 +55,7 @@ type Error struct {
 	// Message is a human-readable description of what went wrong and what to do about it.
 	Message string
 	// RetryAfter is how long to wait before the next try. It is 0 if the caller may choose the
-	// delay, or if a retry cannot help.
+	// delay, or if a retry cannot help. A refusal that has a delay means "not now"; see [Error.NotNow].
 	RetryAfter time.Duration
 	// Owner is the node that owns the key's shard, or nil if the responding node does not know the
 	// owner.
@@ -85,12 +85,24 @@ func Wrap(cause error, reason Reason, format string, args ...any) *Error {
 	return &Error{Reason: reason, Message: fmt.Sprintf(format, args...), Cause: cause}
 }
 
-// After returns a copy of e with RetryAfter set to d.
+// After returns a copy of e with RetryAfter set to d. It turns a refusal into one that means "not now":
+//
+//	return OverLimit.Refuse("too many requests").After(windowEnd.Sub(t.Now()))
+//
+// The delay of a refusal is at least a millisecond, so a time that has just passed does not make it final.
 func (e *Error) After(d time.Duration) *Error {
 	c := *e
 	c.RetryAfter = d
+	if e.refusal != nil {
+		c.RetryAfter = max(d, time.Millisecond)
+	}
 	return &c
 }
+
+// NotNow reports whether e, which may be nil, is a refusal with a delay; see [Error.After]. Such a refusal is not stored under
+// the call's idempotency key, so a retry runs the handler again. Over HTTP, it has the status 429 and the header Retry-After.
+// Clients leave the retry to their callers. A message, a task, a job or a workflow's call is tried again after the delay.
+func (e *Error) NotNow() bool { return e != nil && e.Reason == Refused && e.RetryAfter > 0 }
 
 // Error returns the reason (or the name of the refusal), followed by the message.
 func (e *Error) Error() string {
@@ -129,7 +141,8 @@ func (e *Error) Outcome() Outcome {
 	return e.Reason.Outcome()
 }
 
-// Retryable reports whether the same call can succeed later.
+// Retryable reports whether the failure is temporary, so that clients retry the call by themselves. That is
+// never so for a refusal; see [Error.NotNow].
 func (e *Error) Retryable() bool { return e.Reason.Retryable() }
 
 // OutcomeOf returns the outcome of the operation that returned err. It returns NotDone if err is

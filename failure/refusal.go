@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+	"time"
 
 	"github.com/quern-io/quern/internal/hidden"
 )
@@ -14,8 +15,8 @@ import (
 //	const NoFunds = failure.Refusal("NO_FUNDS")
 //
 // A handler returns the constant itself, or adds a message with [Refusal.Refuse]. The grain's
-// state is left unchanged, and a retry with the same idempotency key gets the same refusal.
-// Callers test for the refusal with errors.Is(err, bank.NoFunds).
+// state is left unchanged, and a retry with the same idempotency key gets the same refusal, unless
+// the handler has added a delay with [Error.After]. Callers test for the refusal with errors.Is(err, bank.NoFunds).
 //
 // A handler may wrap its own refusal, as with %w. But if it wraps the refusal that a call to another
 // grain has returned, the handler fails.
@@ -39,7 +40,27 @@ func (errorFuncs) Restore(r Refusal, message string, details map[string]string) 
 	if r == "" {
 		return &Error{Reason: Refused, Message: message}
 	}
-	return &Error{Reason: Refused, Message: message, refusal: &refusal{name: r, details: details, restored: true}}
+	e := &Error{Reason: Refused, Message: message, refusal: &refusal{name: r, details: details, restored: true}}
+	if delay, ok := details[detailDelay]; ok {
+		e.RetryAfter, _ = time.ParseDuration(delay) // a malformed delay leaves a final refusal
+		e.refusal.details = nil
+		if len(details) > 1 {
+			e.refusal.details = maps.Clone(details)
+			delete(e.refusal.details, detailDelay)
+		}
+	}
+	return e
+}
+
+// detailDelay holds the delay of an encoded refusal. As a detail, it is stored and sent wherever the refusal is.
+const detailDelay = "quern-retry-after"
+
+// EncodedDetails returns the details from which Restore rebuilds a refusal. The caller must not modify the map.
+func (errorFuncs) EncodedDetails(e *Error) map[string]string {
+	if e.NotNow() {
+		e = e.With(detailDelay, e.RetryAfter.String())
+	}
+	return e.Details()
 }
 
 // Restored reports whether e is a refusal that a call has returned, rather than one that the program has
@@ -60,8 +81,8 @@ type refusal struct {
 }
 
 // With returns a copy of a refusal with an additional machine-readable detail, which callers read
-// with [Error.Details]. The names code, outcome, shard, node, addr and epoch are reserved. If e is
-// not a refusal, With returns e unchanged.
+// with [Error.Details]. The names code, outcome, shard, node, addr and epoch are reserved, as are
+// those that begin with "quern-". If e is not a refusal, With returns e unchanged.
 func (e *Error) With(name, value string) *Error {
 	if e.refusal == nil {
 		return e

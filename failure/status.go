@@ -23,8 +23,8 @@ var statuses sync.Map
 //	var NoFunds = failure.Refusal("NO_FUNDS").Status(http.StatusPaymentRequired)
 //
 // The status must be 400, which is the default, 402, 403, 404, 409, 410, 412, 413, 422, 423 or 451. Others,
-// such as 429, would make clients repeat a call whose answer is final. Status panics if the status is not
-// one of those, if the name is empty, or if the name already has another status.
+// such as 429, would make clients repeat a call whose answer is final; a refusal has 429 if it has a delay from
+// [Error.After]. Status panics if the status is not one of those, if the name is empty, or if the name already has another status.
 func (r Refusal) Status(status int) Refusal {
 	if err := r.declare(status); err != nil {
 		panic(err) //nolint:forbidigo // a mistake in a declaration, as for http.ServeMux
@@ -38,7 +38,7 @@ func (r Refusal) declare(status int) error {
 	}
 	if !slices.Contains(refusalStatuses, status) {
 		return fmt.Errorf("quern: the refusal %s cannot have the HTTP status %d; "+
-			"use one of %v, which clients neither retry nor take for success", string(r), status, refusalStatuses)
+			"use one of %v, which clients neither retry nor take for success, or add a delay with After for 429", string(r), status, refusalStatuses)
 	}
 	if earlier, _ := statuses.LoadOrStore(r, status); earlier != status {
 		return fmt.Errorf("quern: the refusal %s has two HTTP statuses: %d and %d", string(r), earlier, status)

@@ -369,7 +369,7 @@ func refusalIn(err error) *failure.Error {
 	}
 	e := ownRefusal(err)
 	if e != nil && e.Message == "" {
-		return hidden.Of[failure.Error]().Restore(e.Refusal(), excerpt(err), e.Details())
+		return hidden.Of[failure.Error]().Restore(e.Refusal(), excerpt(err), tag.Details(e))
 	}
 	return e
 }
@@ -423,6 +423,7 @@ func checkRefusal(m fmt.Stringer, e *failure.Error, tooLarge failure.Reason) err
 		return failure.New(tooLarge, "the refusal %s of %s is too large: %d bytes, limit %d", e.Refusal(), m, size, maxRefusalBytes)
 	}
 	received := hidden.Of[failure.Error]().Restore(e.Refusal(), strings.ToValidUTF8(e.Message, string(utf8.RuneError)), e.Details())
+	received.RetryAfter = max(e.RetryAfter, 0)
 	if e.Cause == nil {
 		received.Cause = e // a caller in this process may test for the handler's own value
 	}

@@ -82,7 +82,8 @@ func (task Task[Q, A]) Supervised() Task[Q, A] {
 //	return "", grains.Later(time.Hour)
 //
 // The attempt has not failed, so it does not count toward the limit on attempts, and is not reported. The delay
-// is at most 30 days. One of less than a millisecond means a second. The error may be wrapped.
+// is at most 30 days. One of less than a millisecond means a second. The error may be wrapped. A refusal that has a delay
+// has the same effect; see [failure.Error.NotNow].
 //
 // The next attempt gets a replay of this attempt's writes, so poll a grain through [TaskTurn.Afresh]. If any other write
 // was refused, the error counts as a result of [Later.Stuck].

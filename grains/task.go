@@ -330,7 +330,10 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 
 // attemptError converts the error of an attempt into the error for the runtime; see kind.Task.
 func (t *TaskTurn) attemptError(m *method, err error) error {
-	if e := refusalIn(err); e != nil {
+	switch e := refusalIn(err); {
+	case e.NotNow():
+		return Later(e.RetryAfter).forRuntime(err, t.replayRemark())
+	case e != nil:
 		return checkRefusal(m, e, failure.Limit)
 	}
 	if later, ok := errors.AsType[Later](err); ok {

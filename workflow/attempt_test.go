@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/workflow"
 )
@@ -33,4 +35,29 @@ func TestBatchOfAStepIsAppliedOnce(t *testing.T) {
 	if attempts < 2 || sum != 45 || err != nil {
 		t.Errorf("after %d attempts, the sum is %d, %v; want a retry and 45", attempts, sum, err)
 	}
+}
+
+func TestARunWaitsOutARefusalWithADelay(t *testing.T) {
+	t.Parallel()
+	pass := grains.Write[time.Time, none]("Gate", "Pass")
+	gates := grains.New("Gate", grains.OnWrite(pass, func(_ *none, t *grains.Turn, opens time.Time) (none, error) {
+		if t.Now().Before(opens) {
+			return none{}, closed.Refuse("").After(opens.Sub(t.Now()))
+		}
+		return none{}, nil
+	}))
+	step := workflow.NewStep[time.Time, none]("Pass")
+	var began time.Time
+	w := grainstest.New(t, gates, order.Kind(func(w *workflow.Run, _ int) (string, error) {
+		_, call := workflow.Call(w, pass, "g", began.Add(time.Hour))
+		txn := workflow.Transact(w, "txn", "g", func(txn *handles.Txn) { pass.In(txn, "g", began.Add(2*time.Hour)) })
+		_, last := step.Do(w, began.Add(3*time.Hour))
+		return "passed", errors.Join(call, txn, last)
+	}, workflow.OnStep(step, func(a *workflow.Attempt, opens time.Time) (none, error) { return pass.Call(a, a, "g", opens) })))
+	began = w.Now()
+	do(t, w, order.Start, "o", 0)
+	w.Advance(3*time.Hour - time.Second)
+	wantRun(t, w, workflow.Running, "")
+	w.Advance(time.Second)
+	wantRun(t, w, workflow.Succeeded, "passed")
 }

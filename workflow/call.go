@@ -166,7 +166,8 @@ func dropZeros(value any) (isZero bool) {
 	}
 }
 
-// finalReasons are those that every retry of a call would get again.
+// finalReasons are those that every retry of a call would get again. A refusal that means "not now" is not stored, so it
+// cannot be a call's result: the try of an earlier attempt might still arrive, and be applied.
 var finalReasons = []failure.Reason{
 	failure.Refused, failure.ConditionFailed, failure.Limit, failure.Overflow, failure.NotHolder, failure.FencedToken,
 	failure.InvalidField, failure.InvalidKey, failure.IDReused, failure.CrossShard, failure.Purged,
@@ -257,7 +258,7 @@ func attemptCall(t *grains.TaskTurn, _ string, _ int, request json.RawMessage) (
 		// The call may have succeeded, so the function must not see a failure.
 		return ending{}, errors.New("the grain has a result for the call's idempotency key, but for another request; finish the rollout, deploy the program that has made that request, or abort the run")
 	}
-	if e, ok := errors.AsType[*failure.Error](err); ok && slices.Contains(finalReasons, e.Reason) {
+	if e, ok := errors.AsType[*failure.Error](err); ok && slices.Contains(finalReasons, e.Reason) && !e.NotNow() {
 		return ending{Fault: faultOf(err)}, nil
 	}
 	return ending{Reply: reply}, err

@@ -95,8 +95,8 @@ type boundStep struct {
 	types any // a codecs
 }
 
-// OnStep binds a step to the function that makes one attempt. A refusal ends the step. Any other error
-// fails only the attempt.
+// OnStep binds a step to the function that makes one attempt. A refusal ends the step, unless it has a
+// delay. Any other error fails only the attempt.
 //
 // Audience: generated code.
 func OnStep[Q, A any](s Step[Q, A], attempt func(*Attempt, Q) (A, error)) Part {
@@ -127,6 +127,9 @@ const lingeringText = "its run has canceled it, but must wait for its result; ma
 // because no timeout can end it, and it may poll for something that nobody is going to do.
 func (e *engine) reportLingering(t *grains.TaskTurn, path string, err error) error {
 	later, ok := errors.AsType[grains.Later](err)
+	if refusal, _ := err.(*failure.Error); refusal.NotNow() {
+		later, ok = grains.Later(refusal.RetryAfter), true
+	}
 	if !ok {
 		return err
 	}

@@ -143,7 +143,7 @@ func (j *job) shortenWait(now time.Time) {
 }
 
 // noteLost records that a try was sent and got no reply. The next owner is told, because the try may have
-// crashed a node.
+// crashed a node, or may still arrive.
 func (j *job) noteLost() {
 	j.maybeApplied = true
 	if j.kind == jobOperation {

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/text/secret"
+	"github.com/quern-io/quern/internal/wire"
 )
 
 // Exit codes. Scripts depend on these values, so the values must not change.
@@ -52,6 +53,8 @@ type report struct {
 	// Details holds the additional data of the refusal.
 	Refusal string            `json:"refusal,omitempty"`
 	Details map[string]string `json:"details,omitempty"`
+	// RetryAfter is the delay of a refusal that means "not now", such as "1m30s".
+	RetryAfter string `json:"retryAfter,omitempty"`
 }
 
 // fail prints an error and returns the exit code. JSON goes to stdout, and plain text to stderr.
@@ -131,13 +134,16 @@ func isUsage(err error) bool {
 // reportOf returns the report and the exit code for a failure.
 func reportOf(f *failure.Error) (report, int) {
 	r := report{
-		Code:      connect.Code(f.Reason.Code()).String(),
+		Code:      connect.Code(wire.Code(f)).String(),
 		Reason:    f.Reason.String(),
 		Message:   f.Message,
 		Retryable: f.Retryable(),
 		Outcome:   f.Outcome().String(),
 		Refusal:   string(f.Refusal()),
 		Details:   f.Details(),
+	}
+	if f.NotNow() {
+		r.RetryAfter = f.RetryAfter.String()
 	}
 	if f.Outcome() == failure.Unknown {
 		return r, exitUnknown

@@ -116,13 +116,12 @@ func (r *SlowRun) EndWrite(w Write, err error) {
 	// other grain's handler has written before it refused.
 	refused, unknown := errors.Is(err, failure.Refused), failure.OutcomeOf(err) == failure.Unknown
 	written := errors.Is(err, failure.IDReused) || errors.Is(err, failure.Purged) || (refused && unknown)
-	switch {
+	r.wrote = r.wrote || err == nil || written
+	switch e, _ := errors.AsType[*failure.Error](err); {
 	case !written && unknown:
 		r.inDoubt = append(r.inDoubt, w)
-	case err == nil, written:
-		r.wrote = true
-		fallthrough
-	case refused:
+	case e.NotNow(): // it is not stored, so an earlier try may yet be applied
+	case err == nil, written, refused:
 		r.inDoubt = slices.DeleteFunc(r.inDoubt, func(earlier Write) bool { return earlier == w })
 	}
 }

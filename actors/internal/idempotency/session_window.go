@@ -97,6 +97,9 @@ func (w *Window) straggler(number uint64) *Result {
 	return &w.stragglers[i].Result
 }
 
+// IsEmpty reports whether the window is known to have neither results nor stragglers.
+func (w *Window) IsEmpty() bool { return w.top <= w.settled && !w.IsSparse() }
+
 // Bytes returns the total size of the kept results.
 func (w *Window) Bytes() int { return w.bytes }
 

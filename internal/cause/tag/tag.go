@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/hidden"
 )
 
 // Set is a set of tags. Its bits are sent and stored, so they must not change.
@@ -26,6 +27,8 @@ const (
 	Replay
 	// Token means that a fencing token has caused the refusal, so no idempotency key has stored it.
 	Token
+	// Refused means that an outcome is unknown although the handler has refused this try, so a retry would not settle it.
+	Refused
 )
 
 // tagged is the Cause of an error with tags. Its own cause may be nil.
@@ -90,9 +93,12 @@ const detail = "tags"
 // Details returns the details with which an error is encoded. An empty set is left out, unless [Restore] would
 // then find tags in the message, which may quote a user.
 func Details(e *failure.Error) map[string]string {
+	if e.Reason == failure.Refused {
+		return hidden.Of[failure.Error]().EncodedDetails(e)
+	}
 	tags := Of(e)
-	if e.Reason == failure.Refused || (tags == 0 && ofEarlierRelease(e) == 0) {
-		return e.Details()
+	if tags == 0 && ofEarlierRelease(e) == 0 {
+		return nil
 	}
 	return map[string]string{detail: strconv.FormatUint(uint64(tags), 10)}
 }

@@ -52,6 +52,7 @@ var opWeights = weights[spec.Op]{
 	{spec.Who, 2},
 	{spec.Require, 2},
 	{spec.Refuse, 1},
+	{spec.PutOff, 2},
 	{spec.Fail, 2},
 	{spec.Panic, 1},
 	{spec.Add, 8},
@@ -96,7 +97,7 @@ var verbWeights = weights[verb]{
 }
 
 var (
-	readOps = []spec.Op{spec.Look, spec.Get, spec.Who, spec.Require, spec.Refuse, spec.Fail, spec.Panic}
+	readOps = []spec.Op{spec.Look, spec.Get, spec.Who, spec.Require, spec.Refuse, spec.PutOff, spec.Fail, spec.Panic}
 	// A write through Afresh runs any number of times under faults, so it must not accumulate anything.
 	afreshOps = []spec.Op{spec.Look, spec.Get, spec.Require, spec.Put, spec.Remove}
 	// The model has no tick that fails.
@@ -405,7 +406,7 @@ func (g *generator) action(key string, op spec.Op) spec.Action {
 	switch op {
 	case spec.Get, spec.Remove, spec.Trim, spec.Require:
 		a.N = g.IntN(3)
-	case spec.Fail, spec.Panic:
+	case spec.PutOff, spec.Fail, spec.Panic:
 		a.N = g.hour + 1 + g.IntN(2)
 	case spec.Add:
 		a.N = oneOf(g, 1, 1, -1, 2)
@@ -492,7 +493,7 @@ func (g *generator) task() spec.Action {
 	case 0, 1, 2:
 		a.Script.Actions = append(a.Script.Actions, g.action("", spec.Fail))
 	case 3:
-		a.Script.Actions = append(a.Script.Actions, g.action("", oneOf(g, spec.Refuse, spec.Panic)))
+		a.Script.Actions = append(a.Script.Actions, g.action("", oneOf(g, spec.Refuse, spec.PutOff, spec.Panic)))
 	}
 	return a
 }

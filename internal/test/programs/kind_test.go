@@ -25,7 +25,10 @@ type none = struct{}
 // answer is the reply of every method.
 type answer struct{ Text spec.Reply }
 
-const refusal = failure.Refusal("PLANNED_REFUSAL")
+const (
+	refusal = failure.Refusal("PLANNED_REFUSAL")
+	notNow  = failure.Refusal("PLANNED_DELAY")
+)
 
 var (
 	errPlanned = errors.New("planned failure")
@@ -339,6 +342,11 @@ func end(script *spec.Script, hour int, refuses bool, seen []string) (answer, er
 			return answer{}, errPlanned
 		}
 	}
+	for _, a := range script.Actions {
+		if a.Op == spec.PutOff && hour < a.N {
+			return answer{}, notNow.Refuse("").After(spec.Delay)
+		}
+	}
 	if refuses {
 		return answer{}, refusal
 	}
@@ -455,9 +463,11 @@ func isPlanned(err error) bool {
 
 // replyOf returns the model's form of an outcome. An error that the model does not know keeps its text.
 func replyOf(out answer, err error) spec.Reply {
-	switch {
+	switch e, _ := errors.AsType[*failure.Error](err); {
 	case err == nil:
 		return out.Text
+	case errors.Is(err, notNow) && e.RetryAfter == spec.Delay:
+		return spec.NotNow
 	case errors.Is(err, refusal):
 		return spec.Refused
 	case strings.Contains(err.Error(), errAfterWrite.Error()) && failure.OutcomeOf(err) != failure.Unknown:

@@ -190,7 +190,7 @@ func describeAction(a spec.Action) string {
 	switch a.Op {
 	case spec.Get, spec.Require, spec.Add, spec.Remove, spec.Trim, spec.Measure:
 		text += fmt.Sprint(" ", a.N)
-	case spec.Fail, spec.Panic:
+	case spec.PutOff, spec.Fail, spec.Panic:
 		text += fmt.Sprintf(" before %dh", a.N)
 	case spec.Put:
 		text += fmt.Sprintf(" %d=%d", a.N, a.Value)

@@ -33,6 +33,9 @@
 // station must get every baton once and in order, and must never have one that its predecessor lacks.
 // In some plans, springs also flood basins with numbered messages, in loops that they drive themselves. Some basins are slow or fail, and their inboxes can overflow.
 //
+// A throttle admits, refuses or puts off each call, depending on the time. No call whose client was told that nothing was
+// done may ever be admitted. The throttle reports to another one, which puts off messages too, and must get them in order.
+//
 // The payments go to internal methods, which check their caller and the metadata of the client's call.
 //
 // Other grains start and cancel tasks and periodic reminders. Some of the tasks ignore their context,

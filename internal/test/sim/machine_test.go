@@ -160,7 +160,7 @@ func (p *process) kinds() []*grains.Kind {
 	return append(append(program(upgraded), w.workflows.kinds(p)...),
 		logbookKind(upgraded), lockerKind(upgraded), advertKind(upgraded, w.uses(lateTracking)), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
 		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), millKind(), vaultKind(),
-		purseKind(), stationKind(), springKind(), basinKind(), sundialKind(), turnstileKind(), w.tasks.kind(), w.lockedTasks.kind(), w.stops.kind(p.machine), w.localValues.kind(p), w.stuckMessages.kind(p))
+		throttleKind(), purseKind(), stationKind(), springKind(), basinKind(), sundialKind(), turnstileKind(), w.tasks.kind(), w.lockedTasks.kind(), w.stops.kind(p.machine), w.localValues.kind(p), w.stuckMessages.kind(p))
 }
 
 // hesitate is an interceptor that allows all calls. For some keys, it blocks before or after the call.

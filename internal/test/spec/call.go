@@ -227,8 +227,8 @@ func (w *world) succeed(in invocation, reply Reply, drafts ...*draft) {
 	w.remember(in, r)
 }
 
-// reject ends a call that has changed nothing. A refusal is a result like any other. After any other error, a
-// retry runs the handlers again.
+// reject ends a call that has changed nothing. A refusal is a result like any other. After any other error,
+// including "not now", a retry runs the handlers again.
 func (w *world) reject(in invocation, f failure) {
 	if f.reply != Refused {
 		return

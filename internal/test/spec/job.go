@@ -170,7 +170,7 @@ func (w *world) endSlowHandler(j job) {
 }
 
 // endAttempt ends an attempt. A reply or a refusal ends its task, and the grain then receives the result exactly
-// once. After a failure, the task runs again unless it has used up its attempts.
+// once. After a failure, the task runs again unless it has used up its attempts. A "not now" uses up none.
 func (w *world) endAttempt(j job) {
 	m := w.edit(j.key).find(j.id)
 	reply := Saw(j.seen)
@@ -183,6 +183,9 @@ func (w *world) endAttempt(j job) {
 		reply = Replayed
 	case j.script.failsAt(w.hour):
 		reply = Failed
+	case j.script.putsOffAt(w.hour):
+		m.retryAt = w.hour + 1
+		return
 	case j.script.Has(Refuse):
 		reply = Refused
 	}

@@ -247,7 +247,7 @@ func (w *world) handle(m message, t turn, d *draft) {
 	}
 }
 
-// retryLater ends a turn that has failed. Its message is retried until it succeeds.
+// retryLater ends a turn that has failed, or has said "not now". Its message is retried until it succeeds.
 func (w *world) retryLater(m message) {
 	failed := w.edit(m.to).find(m.id)
 	failed.retryAt = w.hour + 1

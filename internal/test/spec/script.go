@@ -4,11 +4,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
 // A Script is the request of a handler or a task, which performs all actions in order. If one of them is a
-// failure, the handler then fails. Otherwise it refuses if one of them has asked for that, or else replies with
-// what it has seen. A script must not change once it is in use.
+// failure, the handler then fails. Otherwise it says "not now" or refuses if one of them has asked for that, or else replies
+// with what it has seen. A script must not change once it is in use.
 type Script struct {
 	// ID tells requests apart. No two scripts of a program have the same one.
 	ID      int
@@ -34,9 +35,13 @@ const (
 	Who     Op = "who"     // see the caller and the time
 	Require Op = "require" // refuse if the state's number is below N
 	Refuse  Op = "refuse"  // refuse
+	PutOff  Op = "putOff"  // refuse with a delay of [Delay] if the time is before the hour N
 	Fail    Op = "fail"    // return an error if the time is before the hour N
 	Panic   Op = "panic"   // panic if the time is before the hour N
 )
+
+// Delay is the delay of the operation [PutOff]. It ends with the next jump of the clock, and not before.
+const Delay = time.Hour / 2
 
 // Only write handlers can perform these operations.
 const (
@@ -133,6 +138,8 @@ const (
 	IDReused     Reply = "ID_REUSED"
 	InvalidField Reply = "INVALID_FIELD"
 	StateTooNew  Reply = "STATE_TOO_NEW"
+	// NotNow is a refusal that has the delay [Delay].
+	NotNow Reply = "REFUSED for now"
 	// Replayed is the failure of a task that says that its retries get the replay of a refusal.
 	Replayed Reply = "HANDLER_FAILED after a replay"
 )

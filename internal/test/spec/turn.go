@@ -55,6 +55,8 @@ func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 	switch {
 	case s.failsAt(t.now):
 		return Failed, false
+	case s.putsOffAt(t.now):
+		return NotNow, false
 	case refuses:
 		return Refused, false
 	case losesEarlier, s.LosesWork(d.key):
@@ -79,6 +81,11 @@ func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 // failsAt reports whether a script ends with an error or a panic, which mean the same.
 func (s *Script) failsAt(hour int) bool {
 	return slices.ContainsFunc(s.Actions, func(a Action) bool { return (a.Op == Fail || a.Op == Panic) && hour < a.N })
+}
+
+// putsOffAt reports whether a script says "not now".
+func (s *Script) putsOffAt(hour int) bool {
+	return slices.ContainsFunc(s.Actions, func(a Action) bool { return a.Op == PutOff && hour < a.N })
 }
 
 // hasWorkBeyond reports whether the grain has a task, or a delayed message to another grain, that a

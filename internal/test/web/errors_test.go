@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
@@ -27,12 +28,15 @@ var (
 	peek = grains.Read[none, int]("Till", "Peek").Refuses(noSuch)
 )
 
-// tills refuse everything. Only the refusal of an amount above 0 has a detail.
+// tills refuse everything. The refusal of an amount above 0 has a detail, and a negative amount is a delay.
 func tills() *grains.Kind {
 	return grains.New("Till",
 		grains.OnWrite(pay, func(_ *none, _ *grains.Turn, cents int) (none, error) {
-			if cents == 0 {
+			switch {
+			case cents == 0:
 				return none{}, noCredit
+			case cents < 0:
+				return none{}, noCredit.Refuse("wait").After(time.Duration(-cents) * time.Millisecond)
 			}
 			return none{}, noCredit.Refuse("top up").With("missing", fmt.Sprint(cents))
 		}),
@@ -74,6 +78,22 @@ func TestARefusalHasItsStatus(t *testing.T) {
 	got := post(t, site, "ann", "/api/quern.v1.GrainService/Watch", `{"kind":"Till","method":"Peek","key":"a","encoding":"ENCODING_JSON"}`)
 	if !strings.HasPrefix(got, `404 {"reason":"REFUSED","refusal":"NO_SUCH"`) || strings.Contains(got, "details") {
 		t.Errorf("a watch: got %s", got)
+	}
+}
+
+func TestARefusalWithADelay(t *testing.T) {
+	t.Parallel()
+	site := tillSite(t)
+	const body = `{"reason":"REFUSED","refusal":"NO_CREDIT","outcome":"not_done","retry":false,"code":"resource_exhausted","message":"wait"}`
+	for request, seconds := range map[string]string{"-1": "1", "-2000": "2", "-2001": "3"} {
+		for _, path := range []string{"/api/Till/Pay?key=a", "/own"} {
+			r, got := httptest.NewRequestWithContext(t.Context(), http.MethodPost, path, strings.NewReader(request)), httptest.NewRecorder()
+			r.Header.Set("Content-Type", "application/json")
+			site.ServeHTTP(got, r)
+			if got.Code != http.StatusTooManyRequests || got.Header().Get("Retry-After") != seconds || got.Body.String() != body {
+				t.Errorf("%s with %s: got %d, %v and %s", path, request, got.Code, got.Header(), got.Body)
+			}
+		}
 	}
 }
 

@@ -42,7 +42,8 @@ type Info struct {
 	Personal bool
 	// Unprivileged is set if an access file denies the client the right to operate.
 	Unprivileged bool
-	// Resent is set if an earlier try of the call got no reply, possibly because it crashed a node.
+	// Resent is set if an earlier try of the call got no reply. That try may have crashed a node, or may still be on its
+	// way. Whoever repeats a write must pass the flag on, because only then does a session store a refusal.
 	Resent bool
 	// Permit is empty, or the encoded permit of a call from the web that may wait; see package permit.
 	Permit string

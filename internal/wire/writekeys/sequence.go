@@ -82,7 +82,7 @@ func (s *Sequence) End(w Write, err error) (settled bool) {
 // IsResult reports whether a write has ended with a reply, or with an error that its retries get too.
 func IsResult(err error) bool {
 	e, ok := errors.AsType[*failure.Error](err)
-	return err == nil || (ok && wire.Recorded(e.Reason) && !tag.Token.In(e))
+	return err == nil || (ok && wire.Recorded(e.Reason) && !tag.Token.In(e) && !e.NotNow())
 }
 
 // IsSnapshot reports whether an operation is a transaction that only reads. It gets no key, so that each run sees the present.

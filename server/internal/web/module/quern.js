@@ -115,11 +115,11 @@ export function connect(base = new URL(".", moduleURL), { headers = {}, credenti
       if (!problem && response.ok) return replyOf(url, response, text, isMethod);
       problem ??= problemOf(response, text);
       if (response && isDiverted(url, response)) mayHaveRun = true; // the other page's error says nothing about the call
-      // Only the refusal of a method, which the grain stores under the key, also answers for the earlier attempts.
-      if (isMethod && problem.reason === "REFUSED") mayHaveRun = false;
-      if (problem.outcome === "unknown") mayHaveRun = true;
       const retryAfter = retryAfterOf(response);
-      const least = problem.reason ? retryAfter : Math.min(retryAfter, longestPause); // a proxy only guesses
+      // Only the final refusal of a method, which the grain stores under the key, also answers for the earlier attempts.
+      if (isMethod && problem.reason === "REFUSED" && !retryAfter) mayHaveRun = false;
+      if (problem.outcome === "unknown") mayHaveRun = true;
+      const least = Math.min(retryAfter, problem.reason ? longestRetryAfter : longestPause); // a proxy only guesses
       const retries = problem.retry && (least <= longestPause || least < call.timeLeft());
       if (retries) await pause(failures, signal, least);
       if (!retries || signal.aborted) throw new QuernError({ ...problem, retryAfter, outcome: mayHaveRun ? "unknown" : "not_done" }, response?.status);
@@ -147,8 +147,9 @@ export function connect(base = new URL(".", moduleURL), { headers = {}, credenti
     try {
       return { reply: await call(...args) };
     } catch (error) {
-      if (!error.refusal) throw error;
-      return { refusal: error.refusal, message: error.message, details: error.details };
+      const { refusal, message, details, retryAfter, outcome } = error;
+      if (!refusal || (retryAfter && outcome === "unknown")) throw error;
+      return { refusal, message, details, ...(retryAfter && { retryAfter }) };
     }
   }
 
@@ -437,7 +438,7 @@ function problemOf({ status }, text) {
 const unreachable = (error) => ({ message: `no response: ${error.message}`, reason: "UNREACHABLE", outcome: "unknown", retry: true });
 
 // retryAfterOf returns the delay for which a response asks, or 0. The header may also hold a date, which is ignored.
-const retryAfterOf = (response) => Math.min(1000 * Number(response?.headers.get("Retry-After")) || 0, longestRetryAfter);
+const retryAfterOf = (response) => 1000 * Number(response?.headers.get("Retry-After")) || 0;
 
 // pause waits for the least time, plus more after each failure, but only until the signal is aborted.
 const pause = (failures, signal, least = 0) => new Promise((resolve) => {
