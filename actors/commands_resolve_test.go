@@ -86,6 +86,7 @@ func addRequests(f *testing.F) {
 		&quernv1.CounterServiceAddRequest{Key: "a", IdempotencyKey: "i", Delta: new(int64(math.MinInt64)), Min: new(int64(-3)), Saturate: true},
 		&quernv1.CounterServiceAddRequest{Key: "b", Delta: new(int64(300)), Max: new(int64(500))},
 		&quernv1.CounterServiceAddRequest{Key: "c", Guard: guard},
+		&quernv1.CounterServiceAddRequest{Key: "w", Ttl: durationpb.New(1e9)},
 		&quernv1.MapServicePutRequest{Key: "d", Value: make([]byte, 200), IfAbsent: true, Ttl: durationpb.New(1e6)},
 		&quernv1.MapServicePutRequest{Key: "e", IfVersion: new(uint64(0)), Ttl: durationpb.New(1e9)},
 		&quernv1.LockServiceAcquireRequest{Key: "f", Wait: durationpb.New(1)},

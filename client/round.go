@@ -102,7 +102,7 @@ func (r *round) add(i int, op *handles.Operation) error {
 // field. The node needs more time to decode that field than to decode all the other fields.
 func (r *round) compact(request proto.Message) proto.Message {
 	q, ok := request.(*quernv1.CounterServiceAddRequest)
-	if !ok || q.Delta == nil || *q.Delta != 1 || q.Min != nil || q.Max != nil || q.Saturate || q.Guard != nil || q.IdempotencyKey != "" {
+	if !ok || q.Delta == nil || *q.Delta != 1 || q.Min != nil || q.Max != nil || q.Saturate || q.Ttl != nil || q.Guard != nil || q.IdempotencyKey != "" {
 		return request
 	}
 	r.addOne.Key = q.Key

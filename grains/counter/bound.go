@@ -2,6 +2,7 @@ package counter
 
 import (
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/codec"
@@ -17,7 +18,10 @@ func (Kind) Bind(command proto.Message) kind.Bound {
 }
 
 // boundAdd is the method Add, with memory for the optional fields of its request.
-type boundAdd struct{ delta, low, high int64 }
+type boundAdd struct {
+	delta, low, high int64
+	ttl              durationpb.Duration
+}
 
 // Apply implements kind.Bound.
 func (b *boundAdd) Apply(s kind.State, t *kind.Turn, request []byte, reply *[]byte) (bool, error) {
@@ -33,8 +37,12 @@ func (b *boundAdd) Apply(s kind.State, t *kind.Turn, request []byte, reply *[]by
 		b.high, q.Max = int64(f.Varint()), &b.high
 	}
 	q.Saturate = f.At(7, codec.Varint) && f.Varint() != 0
+	var invalid error
+	if f.At(8, codec.Bytes) {
+		q.Ttl, invalid = &b.ttl, proto.Unmarshal(f.Bytes(), &b.ttl)
+	}
 	c, ok := s.(*counter)
-	if !ok || !f.Done() {
+	if !ok || invalid != nil || !f.Done() {
 		return false, kind.ErrDeferred
 	}
 	var a quernv1.CounterServiceAddResponse

@@ -60,7 +60,7 @@ func (c *counter) Apply(t *kind.Turn, command, reply proto.Message) (bool, error
 	}
 }
 
-func (c *counter) add(_ *kind.Turn, q *quernv1.CounterServiceAddRequest, a *quernv1.CounterServiceAddResponse) (bool, error) {
+func (c *counter) add(t *kind.Turn, q *quernv1.CounterServiceAddRequest, a *quernv1.CounterServiceAddResponse) (bool, error) {
 	delta, low, high := int64(1), int64(math.MinInt64), int64(math.MaxInt64)
 	if q.Delta != nil {
 		delta = *q.Delta
@@ -74,6 +74,13 @@ func (c *counter) add(_ *kind.Turn, q *quernv1.CounterServiceAddRequest, a *quer
 	if low > high {
 		return false, failure.New(failure.InvalidField, "min %d is greater than max %d", low, high)
 	}
+	var ttl int64
+	if q.Ttl != nil {
+		var err error
+		if ttl, err = kind.Millis("ttl", q.Ttl, 0, grains.MaxTTL); err != nil {
+			return false, err
+		}
+	}
 	sum, fits := addInt64(c.value, delta)
 	switch {
 	case fits && low <= sum && sum <= high, delta == 0:
@@ -85,6 +92,9 @@ func (c *counter) add(_ *kind.Turn, q *quernv1.CounterServiceAddRequest, a *quer
 		return false, failure.New(failure.Limit, "%d %+d would be outside the range %d to %d", c.value, delta, low, high)
 	}
 	applied := sum - c.value
+	if ttl != 0 && applied != 0 && *c == (counter{}) {
+		c.expires = t.Now() + ttl
+	}
 	c.value = sum
 	a.Value, a.Applied = sum, applied
 	return applied != 0, nil

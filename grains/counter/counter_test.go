@@ -288,3 +288,28 @@ func FuzzCounterRecord(f *testing.F) {
 		}
 	})
 }
+
+func TestAddSetsTheTTLOfANewCounter(t *testing.T) {
+	tests := []struct {
+		name                  string
+		value, expires, delta int64
+		want                  int64
+	}{
+		{"new", 0, 0, 1, now + 60_000},
+		{"not created", 0, 0, 0, 0},
+		{"within its window", 1, now + 5, 1, now + 5},
+		{"back at zero within its window", 0, now + 5, 1, now + 5},
+		{"without an expiry", 1, 0, 1, 0},
+	}
+	for _, tt := range tests {
+		c := counterAt(t, tt.value, tt.expires)
+		apply(t, c, &quernv1.CounterServiceAddRequest{Delta: &tt.delta, Ttl: durationpb.New(time.Minute)}, new(quernv1.CounterServiceAddResponse))
+		if c.Due() != tt.want {
+			t.Errorf("%s: the counter expires at %d, want %d", tt.name, c.Due(), tt.want)
+		}
+	}
+	q := &quernv1.CounterServiceAddRequest{Ttl: durationpb.New(-time.Second)}
+	if _, err := counterAt(t, 1, 0).Apply(kind.TurnAt("k", now), q, new(quernv1.CounterServiceAddResponse)); !errors.Is(err, failure.InvalidField) {
+		t.Errorf("a negative TTL: got %v", err)
+	}
+}

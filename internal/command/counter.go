@@ -70,6 +70,7 @@ type addCommand struct {
 	Max      *integer      `placeholder:"N" help:"Fail if the result would be above N."`
 	Saturate bool          `help:"Clamp the result to --min or --max instead of failing."`
 	TTL      time.Duration `name:"ttl" placeholder:"D" help:"Expire the counter after this duration, such as 90s or 1h30m (default: keep its current expiry)."`
+	Window   time.Duration `placeholder:"D" help:"Like --ttl, but only if this command creates the counter, so that it counts in fixed windows."`
 }
 
 // Run adds to the counter.
@@ -84,11 +85,16 @@ func (k *addCommand) Run(ctx context.Context, a *app) error {
 	case a.named == noDashes && len(k.Key) > 1 && k.Key[0] == '-':
 		return cli.Usagef("missing <key> before %s; put -- before a key that is a negative number", k.Key)
 	}
-	if k.TTL < 0 {
+	switch {
+	case k.TTL < 0:
 		return cli.Usagef("--ttl %v: must not be negative", duration.Format(k.TTL))
+	case k.Window < 0:
+		return cli.Usagef("--window %v: must not be negative", duration.Format(k.Window))
+	case k.TTL != 0 && k.Window != 0:
+		return cli.Usagef("--ttl and --window cannot be combined: --ttl moves the expiry each time, and --window sets it only once")
 	}
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
-		o := handles.AddOptions{Min: (*int64)(k.Min), Max: (*int64)(k.Max), Saturate: k.Saturate}
+		o := handles.AddOptions{Min: (*int64)(k.Min), Max: (*int64)(k.Max), Saturate: k.Saturate, TTL: k.Window}
 		var added handles.Added
 		var err error
 		if k.TTL == 0 {

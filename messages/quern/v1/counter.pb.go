@@ -36,7 +36,10 @@ type CounterServiceAddRequest struct {
 	Max *int64 `protobuf:"varint,6,opt,name=max,proto3,oneof" json:"max,omitempty"`
 	// If set, the result is clamped to min and max (or to the 64-bit range) instead of being
 	// rejected.
-	Saturate      bool `protobuf:"varint,7,opt,name=saturate,proto3" json:"saturate,omitempty"`
+	Saturate bool `protobuf:"varint,7,opt,name=saturate,proto3" json:"saturate,omitempty"`
+	// If this call creates the counter, the counter expires after ttl. A counter that exists keeps its
+	// expiry, so a series of calls counts in fixed windows. Absent or zero means no expiry.
+	Ttl           *durationpb.Duration `protobuf:"bytes,8,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -118,6 +121,13 @@ func (x *CounterServiceAddRequest) GetSaturate() bool {
 		return x.Saturate
 	}
 	return false
+}
+
+func (x *CounterServiceAddRequest) GetTtl() *durationpb.Duration {
+	if x != nil {
+		return x.Ttl
+	}
+	return nil
 }
 
 type CounterServiceAddResponse struct {
@@ -1249,7 +1259,7 @@ var File_quern_v1_counter_proto protoreflect.FileDescriptor
 
 const file_quern_v1_counter_proto_rawDesc = "" +
 	"\n" +
-	"\x16quern/v1/counter.proto\x12\bquern.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x14quern/v1/guard.proto\"\xfb\x01\n" +
+	"\x16quern/v1/counter.proto\x12\bquern.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x14quern/v1/guard.proto\"\xa8\x02\n" +
 	"\x18CounterServiceAddRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12%\n" +
@@ -1257,7 +1267,8 @@ const file_quern_v1_counter_proto_rawDesc = "" +
 	"\x05delta\x18\x04 \x01(\x03H\x00R\x05delta\x88\x01\x01\x12\x15\n" +
 	"\x03min\x18\x05 \x01(\x03H\x01R\x03min\x88\x01\x01\x12\x15\n" +
 	"\x03max\x18\x06 \x01(\x03H\x02R\x03max\x88\x01\x01\x12\x1a\n" +
-	"\bsaturate\x18\a \x01(\bR\bsaturateB\b\n" +
+	"\bsaturate\x18\a \x01(\bR\bsaturate\x12+\n" +
+	"\x03ttl\x18\b \x01(\v2\x19.google.protobuf.DurationR\x03ttlB\b\n" +
 	"\x06_deltaB\x06\n" +
 	"\x04_minB\x06\n" +
 	"\x04_max\"K\n" +
@@ -1382,41 +1393,42 @@ var file_quern_v1_counter_proto_goTypes = []any{
 }
 var file_quern_v1_counter_proto_depIdxs = []int32{
 	20, // 0: quern.v1.CounterServiceAddRequest.guard:type_name -> quern.v1.Guard
-	20, // 1: quern.v1.CounterServiceAddManyRequest.guard:type_name -> quern.v1.Guard
-	4,  // 2: quern.v1.CounterServiceAddManyResponse.failures:type_name -> quern.v1.AddManyFailure
-	20, // 3: quern.v1.CounterServiceGetRequest.guard:type_name -> quern.v1.Guard
-	21, // 4: quern.v1.CounterServiceGetResponse.ttl:type_name -> google.protobuf.Duration
-	20, // 5: quern.v1.CounterServiceSetRequest.guard:type_name -> quern.v1.Guard
-	20, // 6: quern.v1.CounterServiceGetAndSetRequest.guard:type_name -> quern.v1.Guard
-	20, // 7: quern.v1.CounterServiceCompareAndSetRequest.guard:type_name -> quern.v1.Guard
-	20, // 8: quern.v1.CounterServiceResetRequest.guard:type_name -> quern.v1.Guard
-	20, // 9: quern.v1.CounterServiceExpireRequest.guard:type_name -> quern.v1.Guard
-	21, // 10: quern.v1.CounterServiceExpireRequest.ttl:type_name -> google.protobuf.Duration
-	19, // 11: quern.v1.CounterServiceWatchResponse.event:type_name -> quern.v1.CounterEvent
-	21, // 12: quern.v1.CounterEvent.ttl:type_name -> google.protobuf.Duration
-	0,  // 13: quern.v1.CounterService.Add:input_type -> quern.v1.CounterServiceAddRequest
-	2,  // 14: quern.v1.CounterService.AddMany:input_type -> quern.v1.CounterServiceAddManyRequest
-	5,  // 15: quern.v1.CounterService.Get:input_type -> quern.v1.CounterServiceGetRequest
-	7,  // 16: quern.v1.CounterService.Set:input_type -> quern.v1.CounterServiceSetRequest
-	9,  // 17: quern.v1.CounterService.GetAndSet:input_type -> quern.v1.CounterServiceGetAndSetRequest
-	11, // 18: quern.v1.CounterService.CompareAndSet:input_type -> quern.v1.CounterServiceCompareAndSetRequest
-	13, // 19: quern.v1.CounterService.Reset:input_type -> quern.v1.CounterServiceResetRequest
-	15, // 20: quern.v1.CounterService.Expire:input_type -> quern.v1.CounterServiceExpireRequest
-	17, // 21: quern.v1.CounterService.Watch:input_type -> quern.v1.CounterServiceWatchRequest
-	1,  // 22: quern.v1.CounterService.Add:output_type -> quern.v1.CounterServiceAddResponse
-	3,  // 23: quern.v1.CounterService.AddMany:output_type -> quern.v1.CounterServiceAddManyResponse
-	6,  // 24: quern.v1.CounterService.Get:output_type -> quern.v1.CounterServiceGetResponse
-	8,  // 25: quern.v1.CounterService.Set:output_type -> quern.v1.CounterServiceSetResponse
-	10, // 26: quern.v1.CounterService.GetAndSet:output_type -> quern.v1.CounterServiceGetAndSetResponse
-	12, // 27: quern.v1.CounterService.CompareAndSet:output_type -> quern.v1.CounterServiceCompareAndSetResponse
-	14, // 28: quern.v1.CounterService.Reset:output_type -> quern.v1.CounterServiceResetResponse
-	16, // 29: quern.v1.CounterService.Expire:output_type -> quern.v1.CounterServiceExpireResponse
-	18, // 30: quern.v1.CounterService.Watch:output_type -> quern.v1.CounterServiceWatchResponse
-	22, // [22:31] is the sub-list for method output_type
-	13, // [13:22] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	21, // 1: quern.v1.CounterServiceAddRequest.ttl:type_name -> google.protobuf.Duration
+	20, // 2: quern.v1.CounterServiceAddManyRequest.guard:type_name -> quern.v1.Guard
+	4,  // 3: quern.v1.CounterServiceAddManyResponse.failures:type_name -> quern.v1.AddManyFailure
+	20, // 4: quern.v1.CounterServiceGetRequest.guard:type_name -> quern.v1.Guard
+	21, // 5: quern.v1.CounterServiceGetResponse.ttl:type_name -> google.protobuf.Duration
+	20, // 6: quern.v1.CounterServiceSetRequest.guard:type_name -> quern.v1.Guard
+	20, // 7: quern.v1.CounterServiceGetAndSetRequest.guard:type_name -> quern.v1.Guard
+	20, // 8: quern.v1.CounterServiceCompareAndSetRequest.guard:type_name -> quern.v1.Guard
+	20, // 9: quern.v1.CounterServiceResetRequest.guard:type_name -> quern.v1.Guard
+	20, // 10: quern.v1.CounterServiceExpireRequest.guard:type_name -> quern.v1.Guard
+	21, // 11: quern.v1.CounterServiceExpireRequest.ttl:type_name -> google.protobuf.Duration
+	19, // 12: quern.v1.CounterServiceWatchResponse.event:type_name -> quern.v1.CounterEvent
+	21, // 13: quern.v1.CounterEvent.ttl:type_name -> google.protobuf.Duration
+	0,  // 14: quern.v1.CounterService.Add:input_type -> quern.v1.CounterServiceAddRequest
+	2,  // 15: quern.v1.CounterService.AddMany:input_type -> quern.v1.CounterServiceAddManyRequest
+	5,  // 16: quern.v1.CounterService.Get:input_type -> quern.v1.CounterServiceGetRequest
+	7,  // 17: quern.v1.CounterService.Set:input_type -> quern.v1.CounterServiceSetRequest
+	9,  // 18: quern.v1.CounterService.GetAndSet:input_type -> quern.v1.CounterServiceGetAndSetRequest
+	11, // 19: quern.v1.CounterService.CompareAndSet:input_type -> quern.v1.CounterServiceCompareAndSetRequest
+	13, // 20: quern.v1.CounterService.Reset:input_type -> quern.v1.CounterServiceResetRequest
+	15, // 21: quern.v1.CounterService.Expire:input_type -> quern.v1.CounterServiceExpireRequest
+	17, // 22: quern.v1.CounterService.Watch:input_type -> quern.v1.CounterServiceWatchRequest
+	1,  // 23: quern.v1.CounterService.Add:output_type -> quern.v1.CounterServiceAddResponse
+	3,  // 24: quern.v1.CounterService.AddMany:output_type -> quern.v1.CounterServiceAddManyResponse
+	6,  // 25: quern.v1.CounterService.Get:output_type -> quern.v1.CounterServiceGetResponse
+	8,  // 26: quern.v1.CounterService.Set:output_type -> quern.v1.CounterServiceSetResponse
+	10, // 27: quern.v1.CounterService.GetAndSet:output_type -> quern.v1.CounterServiceGetAndSetResponse
+	12, // 28: quern.v1.CounterService.CompareAndSet:output_type -> quern.v1.CounterServiceCompareAndSetResponse
+	14, // 29: quern.v1.CounterService.Reset:output_type -> quern.v1.CounterServiceResetResponse
+	16, // 30: quern.v1.CounterService.Expire:output_type -> quern.v1.CounterServiceExpireResponse
+	18, // 31: quern.v1.CounterService.Watch:output_type -> quern.v1.CounterServiceWatchResponse
+	23, // [23:32] is the sub-list for method output_type
+	14, // [14:23] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_counter_proto_init() }
