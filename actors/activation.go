@@ -82,7 +82,7 @@ func (s *shard) replaceActivation() {
 	a.decisions.Init(decisionHost{shardHost{a}}, s.rt.gated)
 	a.holds.init(s)
 	a.outbox.Init(outboxHost{shardHost{a}}, messaging.OutboxConfig{Durable: s.rt.gated, MaxMessages: s.rt.cfg.Mail.Delivery})
-	a.mail.init(s)
+	a.mail.init(s, a)
 	a.tasks.init(s)
 	a.collections.init(s, a)
 	a.subscriptions.init(s)

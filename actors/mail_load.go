@@ -41,7 +41,7 @@ func (ml *mail) wantPage(g *grain) {
 	ml.shard.needsFlush = true
 }
 
-// nextPage returns the page that a load of g's inbox must read.
+// nextPage returns the page that a load of g's inbox must read. It is already complete if the store has no such messages.
 func (ml *mail) nextPage(g *grain) inboxPage {
 	page := inboxPage{maxMessages: int32(ml.shard.rt.cfg.Mail.Page), maxBytes: mailBytes}
 	switch ib := g.inbox(); {
@@ -51,6 +51,9 @@ func (ml *mail) nextPage(g *grain) inboxPage {
 		page.maxMessages, page.maxBytes = max(page.maxMessages, int32(ib.size())), int32(min(max(mailBytes, ib.bytes), inboxBytes/4))
 	case ib.read && ib.overflow != nil && ib.overflow.commits == 0:
 		page.from, page.latest = ib.overflow.resume, ib.overflow.requested
+	}
+	if page.from == 0 && ml.inboxes.Excludes(g.inboxAddress()) {
+		page.end = lastPage
 	}
 	return page
 }
@@ -66,6 +69,9 @@ func (ml *mail) install(g *grain, page *inboxPage) {
 	case ib.read:
 		return
 	default:
+		if page.from == 0 && len(page.messages) == 0 {
+			ml.inboxes.FoundEmpty(g.inboxAddress())
+		}
 		ml.continueLoad(g, ib, page)
 	}
 	if !ib.read {
@@ -161,7 +167,7 @@ func (r shardReader) surveyInboxes(ctx context.Context, items []wanted) {
 	var probes []storage.Probe
 	var of []*wanted
 	for i := range items {
-		if w := &items[i]; w.inbox && w.page.from == 0 && !w.postponed {
+		if w := &items[i]; w.inbox && w.page.from == 0 && w.page.end != lastPage && !w.postponed {
 			at := w.grain.address()
 			prefix := record.AppendMailPrefix(nil, at.kind, at.key)
 			probes = append(probes, storage.Probe{Shard: r.shard, From: prefix, To: record.PrefixEnd(prefix), Limit: surveyedMessages + 1, Values: true})
@@ -185,7 +191,7 @@ func (r shardReader) surveyInboxes(ctx context.Context, items []wanted) {
 	}
 }
 
-// readInbox reads a page of a grain's inbox from the store, unless surveyInboxes has.
+// readInbox reads a page of a grain's inbox from the store, unless the page is already complete.
 func (r shardReader) readInbox(ctx context.Context, w *wanted) error {
 	if w.page.end == lastPage {
 		return nil

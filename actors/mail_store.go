@@ -137,11 +137,11 @@ const keptChanges = 16 << 10
 // encodeInbox adds the changed messages of a grain to the commit.
 func (ml *mail) encodeInbox(f *commit.Buffer, g *grain, ib *inbox) error {
 	s := ml.shard
-	at, failed := g.address(), false
+	at, failed := g.inboxAddress(), false
 	for _, msg := range ib.changed {
 		msg.change = 0
 		failed = failed || msg.failedOrRefused()
-		if err := ml.addMessage(f, kind.Address{Kind: at.kind, Key: at.key}, msg); err != nil {
+		if err := ml.addMessage(f, at, msg); err != nil {
 			return err
 		}
 		if msg.GetTask() != nil {
@@ -183,6 +183,7 @@ func (ml *mail) addMessage(f *commit.Buffer, inbox kind.Address, msg *message) (
 			return err
 		}
 		msg.stored = true
+		ml.inboxes.Storing(inbox)
 		ml.shard.failedMessages.Storing(inbox, &msg.MessageRecord)
 	}
 	f.Add(start, middle, msg.gone)

@@ -61,6 +61,12 @@ func (r *Runtime) inboxHolder(name, key string) (int, string) {
 	return r.kinds.standInIndex(), strconv.Itoa(len(name)) + " " + name + key // an operation can name any kind, so no separator would be safe
 }
 
+// inboxAddress is like address. For a stand-in, it differs from storedAddress.
+func (g *grain) inboxAddress() kind.Address {
+	at := g.address()
+	return kind.Address{Kind: at.kind, Key: at.key}
+}
+
 // address returns the kind and the key under which the grain's messages and timers are stored.
 func (g *grain) address() keyID {
 	if !g.standsIn() {
