@@ -15,6 +15,7 @@ import (
 type shardClock struct {
 	cached int64 // the last result of shard.now; never decreases
 	asked  bool  // the field cached has been updated in the current batch
+	exact  bool  // it has also been updated for the current call
 	runs   bool
 	// simulated is Config.Now. The field is nil if the shard uses the system clock.
 	simulated func() time.Time
@@ -101,7 +102,19 @@ func (s *shard) deadlinePassed(c *call) bool {
 }
 
 // begin starts a batch. The next call of shard.now reads the clock.
-func (k *shardClock) begin() { k.asked = false }
+func (k *shardClock) begin() { k.asked, k.exact = false, false }
+
+// beginCall starts a call within a batch.
+func (k *shardClock) beginCall() { k.exact = false }
+
+// catchUp makes shard.now return a time after the arrival of the current call, which may be later than the start of the
+// batch. It reads the clock at most once for each call.
+func (k *shardClock) catchUp() {
+	if !k.exact {
+		k.beginAt(time.Since(clockOrigin))
+		k.exact = true
+	}
+}
 
 // beginAt starts a batch at a time that the caller has already read.
 func (k *shardClock) beginAt(passed time.Duration) {

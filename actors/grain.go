@@ -16,7 +16,7 @@ type grain struct {
 	state State
 	extra *extra // usually nil
 	// timer is the due time that the timer table will have for this grain once the commit in flight
-	// is durable, or 0 if the table will have no timer for the grain.
+	// is durable, or 0 if the table will have no timer for the grain. For a user-defined kind, the timer may be earlier.
 	timer     int64
 	kind      *kindGrains
 	flags     grainFlags

@@ -365,8 +365,7 @@ func (hs *holds) acceptRead(g *grain, c *call) bool {
 		hs.shard.residents.adoptState(g, h.state)
 		h.state = nil
 	}
-	due := g.state.Due()
-	return due == 0 || due > hs.shard.now() // an expiry is a write
+	return !hs.shard.isDue(g) // an expiry is a write
 }
 
 // decidedChanges returns the changes to collections that a read of a grain must see, or nil.

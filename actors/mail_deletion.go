@@ -8,8 +8,7 @@ import (
 // refuseDeletion returns an error if the deletion in sent[at] would cancel a task or a message to another grain, which
 // the program has not canceled by name. The messages before the deletion come from earlier steps of a transaction.
 func (ml *mail) refuseDeletion(g *grain, ib *inbox, sent []kind.Message, at int) error {
-	own, kinds := g.address(), &ml.shard.rt.catalog
-	isOther := func(of, key string) bool { return key != own.key || kinds.StoredName(of) != kinds.StoredName(own.kind) }
+	isOther := func(of, key string) bool { return !ml.shard.rt.catalog.IsGrain(g.storedAddress(), of, key) }
 	for i := at - 1; i >= 0; i-- {
 		one := &sent[i]
 		if one.Cancel && one.Name == "" { // an earlier deletion has dealt with the rest
@@ -26,6 +25,26 @@ func (ml *mail) refuseDeletion(g *grain, ib *inbox, sent []kind.Message, at int)
 		}
 	}
 	return nil
+}
+
+// knowsReminders reports whether the reminders of a grain are in memory, if it has any.
+func (ml *mail) knowsReminders(g *grain) bool {
+	ib := g.inbox()
+	return (ib != nil && ib.read) || ml.inboxes.Excludes(g.inboxAddress())
+}
+
+// cancelReminders removes the reminders of a grain that has expired. Unlike a deletion, an expiry cannot be refused, so it
+// spares the messages for which refuseDeletion would refuse one.
+func (ml *mail) cancelReminders(g *grain) {
+	ib := g.inbox()
+	if ib == nil {
+		return
+	}
+	for _, msg := range ib.appendCancelled(nil, g, &kind.Message{Cancel: true}) {
+		if msg.GetTask() == nil && ml.shard.rt.catalog.IsGrain(g.storedAddress(), msg.GetKind(), msg.GetKey()) {
+			ml.remove(g, ib, msg)
+		}
+	}
 }
 
 func deletionLoses(isTask bool, of, method string) error {

@@ -403,5 +403,6 @@ func (ml *mail) scheduleTurn(index int, g *grain) {
 // canHandle reports whether the turn that has delivered a message may also run its handler.
 func (ml *mail) canHandle(g *grain, ib *inbox) bool {
 	s := ml.shard
-	return ib.read && g.flags&(loading|busy|held|purgePending) == 0 && !s.gate.full() && !ml.suspended() && !s.ownership.stopping()
+	return ib.read && g.flags&(loading|busy|held|purgePending) == 0 && !s.gate.full() && !ml.suspended() && !s.ownership.stopping() &&
+		!s.isDue(g)
 }

@@ -36,6 +36,47 @@ func (s *shard) moveTimer(f *commit.Buffer, g *grain, class byte, stored *int64,
 	}
 }
 
+// A grain of a user-defined kind may move its expiry in every turn, so its timer stays behind, and moves only when it
+// fires. The invariant is that the table has a timer at or before grain.timer. A grain that has just been loaded
+// knows only its due time, and learns the time of the timer from the sweep. If it is deleted or expires sooner
+// in the meantime, that timer is left over until it fires.
+
+// encodeStateTimer adds to the commit the records that move the timer of a grain's state.
+func (s *shard) encodeStateTimer(f *commit.Buffer, g *grain) {
+	if g.is(mailOnly) && !g.kind.detaches {
+		return
+	}
+	due := g.due()
+	if g.kind.detaches && g.timer != 0 && g.timer < due && g.timer > s.now() && g.state.Due() != 0 {
+		return
+	}
+	s.moveTimer(f, g, record.TableState, &g.timer, due)
+}
+
+// stateTimerFired makes the next commit move or delete the timer of a user-defined grain, unless the grain is still due.
+func (s *shard) stateTimerFired(g *grain, t *record.TimerKey) {
+	if t.Due > g.timer {
+		s.deleteTimer(t)
+		return
+	}
+	g.timer = t.Due
+	if g.timer != g.due() {
+		s.gate.markMailOnly(g)
+	}
+}
+
+// deleteTimer makes the next commit delete a timer that is left over.
+func (s *shard) deleteTimer(t *record.TimerKey) {
+	s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
+}
+
+// sweepIfDue fires the timer of a grain again, because it had no effect while the grain was held or busy.
+func (s *shard) sweepIfDue(g *grain) {
+	if due := g.due(); due != 0 && due <= s.now() {
+		s.timers.SweepAt(due)
+	}
+}
+
 // timerHost implements timers.Shard.
 type timerHost struct{ shardHost }
 
@@ -79,12 +120,12 @@ func (h timerHost) FireAwaited() {
 	}
 }
 
-// runDue queues the turn for a due timer. It deletes the timer instead if the grain's state no
+// runDue queues the turn for a due timer. It deletes the timer instead if the state of a built-in kind no
 // longer has that due time. The turn keeps t, which must not change.
 func (s *shard) runDue(kindIndex int, t *record.TimerKey) {
 	g := s.residents.lookup(kindIndex, t.Key)
-	if t.Class == record.TableState && g != nil && g.flags&(loading|dirty|committing) == 0 && g.timer != t.Due {
-		s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
+	if t.Class == record.TableState && g != nil && !g.kind.detaches && g.flags&(loading|dirty|committing) == 0 && g.timer != t.Due {
+		s.deleteTimer(t)
 		return
 	}
 	if t.Class == record.TableDedup && t.Due == record.RepeatDue {
@@ -106,6 +147,9 @@ func (t *dueTimer) turn(s *shard, g *grain, c *call) {
 	}
 	if g.is(listed) && !g.is(held) {
 		s.indexes.expire(g)
+	}
+	if t.Class == record.TableState && g.kind.detaches {
+		s.stateTimerFired(g, (*record.TimerKey)(t))
 	}
 	c.complete(nil)
 }

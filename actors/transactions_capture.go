@@ -95,7 +95,11 @@ func (k *capture) missed() bool {
 // capture runs the steps on a grain that is neither held nor busy, and leaves the grain unchanged.
 func (tx *transactions) capture(g *grain, c *call, k *capture) {
 	s := tx.shard
-	tx.checkSteps(g, c, k, &s.effects)
+	if err := s.expire(g, c); err != nil {
+		k.fail(0, err)
+	} else {
+		tx.checkSteps(g, c, k, &s.effects)
+	}
 	for i := 0; i < len(k.steps); i++ { // a failure shortens the slice
 		st := k.steps[i]
 		if st.Reply == nil {
@@ -117,16 +121,12 @@ func (tx *transactions) capture(g *grain, c *call, k *capture) {
 	tx.endCapture(g, k, &s.effects)
 }
 
-// checkSteps makes the checks that run no handler: expiry, the attempts of tasks, and fencing tokens. It
+// checkSteps makes the checks that run no handler: the attempts of tasks, and fencing tokens. It
 // adds the tokens to e.
 func (tx *transactions) checkSteps(g *grain, c *call, k *capture, e *effects) {
 	s := tx.shard
-	err := s.expire(g, c)
-	if err == nil {
-		err = s.tasks.checkCallers(g, c)
-		k.transient = err != nil
-	}
-	if err != nil {
+	if err := s.tasks.checkCallers(g, c); err != nil {
+		k.transient = true
 		k.fail(0, err)
 		return
 	}

@@ -37,7 +37,9 @@ func (s *shard) turn(g *grain, c *call, refusal error) {
 	c.epoch = s.ownership.epoch()
 	err := s.expire(g, c)
 	if err != nil {
-		c.complete(err)
+		if !s.hasToWait(g, c, err, 0, false, false) {
+			c.complete(err)
+		}
 		return
 	}
 	err = refusal
@@ -144,32 +146,6 @@ func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, res
 		s.mail.awaitInbox(g, c)
 	}
 	return true
-}
-
-// expire runs the turn in which a state expires after its due time has passed, before any call sees
-// the state. If expire fails, the call must not run, because the call would see an expired state.
-func (s *shard) expire(g *grain, c *call) error {
-	due := g.state.Due()
-	if due == 0 || due > s.now() || g.is(held) {
-		return nil
-	}
-	if ses := g.session(); ses != nil {
-		waits := c.parked() && c.session.ID == g.key
-		if waits || (g.extra != nil && g.extra.pins > 0) { // the session has calls that are waiting or were just resumed
-			ses.Expires = s.now() + sessionKept
-			s.gate.markDirty(g)
-			return nil
-		}
-		s.sessions.endSession(g)
-		return nil
-	}
-	before := g.size()
-	changed, err := s.runHandler(g, c, nil, c.reply)
-	s.effects.apply(s, g, changed, before)
-	if err != nil && !isNoAnswer(err) {
-		err = failure.Wrap(err, failure.HandlerFailed, "cannot expire the grain's state: %v", err)
-	}
-	return err
 }
 
 // undoTurn undoes the effects of a call's handler. A transaction has adopted none yet when its result is stored.

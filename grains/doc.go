@@ -72,7 +72,7 @@
 // # The names that an application needs
 //
 //   - Handlers take a [Turn], [View], [SlowTurn], [TaskTurn] or [Query].
-//   - A Turn has [Turn.ID], [Turn.Delete] and the methods of a View: [View.Key], [View.Now], [View.Caller].
+//   - A Turn has [Turn.ID], [Turn.Delete], [Turn.ExpireAt] and the methods of a View: [View.Key], [View.Now], [View.Caller].
 //   - Messages: [After], [At], [Every], [Named], [Turn.Cancel], [Refused].
 //   - Indexes: [Index.Find], [Index.Where], [Index.Page], [Index.Count], [Range], [Match].
 //   - Data that keeps growing: [NewTable], [NewFeed].
@@ -169,7 +169,7 @@
 //
 // # States
 //
-// A state is stored as JSON, so export its fields. It stays until [Turn.Delete]. Fields tagged json:"-" are
+// A state is stored as JSON, so export its fields. It stays until [Turn.Delete] or [Turn.ExpireAt]. Fields tagged json:"-" are
 // not stored. A rollback restores such a field if it holds only numbers, strings and times, and otherwise
 // sets it to its zero value. States, requests and replies can also be protobuf messages, and
 // protoc-gen-quern generates a kind from a service in a proto file.

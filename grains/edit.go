@@ -49,6 +49,9 @@ func (s *state) edit(t *kind.Turn, q *command) (changed bool, err error) {
 	if err := shared.checkWhole(t, in.GetState(), was); err != nil {
 		return false, err
 	}
+	if expires := s.Due(); expires != 0 {
+		next.meta = &stateMeta{expires: expires}
+	}
 	return true, s.replace(t, next)
 }
 

@@ -1,262 +1,129 @@
 package grains
 
 import (
-	"encoding/json"
+	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
-	"unsafe"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// A collection that has a period is trimmed by a reminder of its grain. While it has entries, that reminder
-// exists. Four sorts of turns set it: one that adds a new first entry, the reminder's own, an import, and the
-// visit that each stored grain gets when the periods of its kind have changed.
+// The expiry of a grain is part of its state's record, and is the state's due time. The shard lets the state expire before
+// any turn that would see it; see expiry.go in package actors.
+
+// longExpired stands for any time that had already passed when a turn made it the expiry. View.millis can then keep
+// the turns of a grain before every other expiry, and never has to turn their clock back.
+const longExpired = 1
+
+// ExpireAt makes the grain expire at the given time, which replaces any earlier one. The zero time removes the expiry. The
+// expiry is stored with the state, so it is cheap to move it in every call. It makes the grain exist, even if the state is zero.
 //
-// The reminder only says when to look. What it removes depends on the entries' times and on the period of the
-// running program, so a reminder that is early, repeated or left over does no harm.
-
-const (
-	minPeriod = time.Second
-	// expiryPause is the least time between two expiries of a collection, in milliseconds, so that a busy one does
-	// not take a turn for each entry. A short period has a pause of a tenth of its length.
-	expiryPause = 60_000
-	// A turn examines at most expiryEntries entries, or expiryBytes of their records.
-	expiryEntries = 4096
-	expiryBytes   = 4 << 20
-	// expiryDeletes takes the place of expiryEntries in a table. Even with the longest keys, it stays below MaxWrittenBytes.
-	expiryDeletes = 1024
-)
-
-// KeepFor makes the feed's entries expire. It changes the declaration for all copies of f, and returns f. Call it
-// where the feed is declared. The period must be at least a second. A feed has one period for all grains, so a
-// second one makes the declaration invalid.
+// From that time on, calls, messages and transactions find a grain that does not exist, and pages with states omit it. That
+// holds even if its deletion is late. Like [Turn.Delete], an expiry empties the grain's tables and feeds, ends the
+// subscriptions to those feeds, and cancels the grain's reminders to itself. Its tasks, its delayed messages to other grains
+// and the messages that wait for it are not affected.
 //
-// An entry expires once the period has passed since its Time. It is then removed as by [Feed.Trim]: never
-// earlier, and normally within a minute, even if nobody calls the grain. Until then, it can still be read.
-// The removal is a reminder, so it waits while the grains are paused. If a program adds or changes the period,
-// the new one also applies to the entries that are already stored.
-func (f Feed[V]) KeepFor(period time.Duration) Feed[V] {
-	f.of.keepFor(period)
-	f.expires = true
-	return f
-}
-
-// KeepFor makes the table's entries expire. It changes the declaration for all copies of tb, and returns tb. K must
-// be a time.Time, or a struct that begins with one. An entry expires once the period has passed since that time,
-// whenever it was put. Otherwise KeepFor works like [Feed.KeepFor].
-func (tb Table[K, V]) KeepFor(period time.Duration) Table[K, V] {
-	tb.of.keepFor(period)
-	tb.expires = true
-	return tb
-}
-
-func (c *collection) keepFor(period time.Duration) {
-	if c == nil {
-		return
-	}
-	millis := (period - 1).Milliseconds() + 1 // rounds up
-	c.change(c, "KeepFor", func() bool { return period >= minPeriod && c.period == millis }, func() {
-		switch {
-		case len(c.keys) > 0 && c.keys[0].typ != kind.KeyTime:
-			c.problems = append(c.problems, fmt.Sprintf("KeepFor needs keys that begin with a time.Time, but they have the type (%s)", c.KeyType))
-		case period < minPeriod:
-			c.problems = append(c.problems, fmt.Sprintf("the period %v of KeepFor must be at least %v", period, minPeriod))
-		case c.period != 0 && !c.built.Load():
-			c.problems = append(c.problems, fmt.Sprintf("KeepFor has given it two periods, %v and %v; declare one collection for each period",
-				time.Duration(c.period)*time.Millisecond, period))
-		default:
-			c.period = millis
-			c.built.Store(false)
-		}
-	})
-}
-
-// Periods implements kind.Indexer.
-func (m *machine) Periods() string { return m.periods }
-
-// describePeriods returns the result of Periods.
-func (m *machine) describePeriods() string {
-	var all []string
-	for _, c := range m.collections {
-		if c.period != 0 {
-			all = append(all, fmt.Sprintf("%s=%d", c.Name, c.period))
-		}
-	}
-	slices.Sort(all)
-	return strings.Join(all, " ")
-}
-
-// expiry is the request of kind.MethodExpire. It is a stored format.
-type expiry struct {
-	Feed string `json:"feed"` // or a table
-	// After is the last entry that the previous turn has examined, if that turn has reached its limit.
-	After uint64 `json:"after,omitempty"`
-}
-
-// reminder returns the message that sets or replaces the reminder of a collection.
-func (x expiry) reminder(of, key string, due int64) kind.Message {
-	request, _ := json.Marshal(x) // a string and a number can always be encoded
-	return kind.Message{
-		Kind: of, Key: key, Method: kind.MethodExpire, Request: request,
-		Name: kind.ExpiryPrefix + x.Feed, Due: min(max(due, 1), kind.MaxDue),
-	}
-}
-
-// remind adds the reminder of a collection to the effects of a turn. If the turn has set it already, the earlier time applies.
-func (x expiry) remind(t AnyTurn, due int64) {
-	e := t.more()
-	e.lock()
-	defer e.unlock()
-	reminder := x.reminder(e.stored, t.Key(), due)
-	for i := range e.sent {
-		if set := &e.sent[i]; set.Name == reminder.Name {
-			set.Due = min(set.Due, reminder.Due)
+// If the time has passed, the grain expires right after this turn or its transaction. If it passes during a slow
+// handler, the grain expires when that handler has ended, unless the handler has moved the expiry.
+//
+// The turn fails with STATE_TOO_NEW while the cluster has a node of an earlier release.
+func (t *Turn) ExpireAt(at time.Time) {
+	var expiry int64
+	if !at.IsZero() {
+		var err error
+		if expiry, err = dueMillis(at); err != nil {
+			t.fail(fmt.Errorf("the time %v of ExpireAt is after the year 9999", at))
 			return
 		}
-	}
-	e.sent = append(e.sent, reminder)
-}
-
-// remindNow makes the collections that have a period look at their entries right after a turn that has run no handler.
-// It leaves out those for which the given function returns false.
-func (m *machine) remindNow(t *kind.Turn, mayHaveEntries func(*collection) bool) {
-	for _, c := range m.collections {
-		if c.period != 0 && mayHaveEntries(c) {
-			t.Sent = append(t.Sent, expiry{Feed: c.Name}.reminder(string(m.stored), t.Key(), t.Now()))
+		if expiry <= t.millis() {
+			expiry = longExpired
 		}
 	}
+	t.lock()
+	defer t.unlock()
+	t.setsExpiry, t.expiry = true, expiry
 }
 
-// remindVisited sets the reminders of a grain that a pass visits.
-func (m *machine) remindVisited(t *kind.Turn) {
-	m.remindNow(t, func(c *collection) bool { return c.hasEntries(t) })
-}
+// ExpiresAt returns the time at which the grain expires, in UTC and rounded up to a millisecond. It returns the zero time if
+// the grain has no expiry. Unless the handler is slow, or its turn or transaction has set a time that has passed, the result
+// is after [View.Now].
+func (v *View) ExpiresAt() time.Time { return expiryTime(v.expires) }
 
-// hasEntries reports whether the grain of a turn has entries in any collection.
-func (m *machine) hasEntries(t *kind.Turn) bool {
-	return slices.ContainsFunc(m.collections, func(c *collection) bool { return c.hasEntries(t) })
-}
+// ExpiresAt is like [View.ExpiresAt], but includes the effect of [Turn.ExpireAt] in this turn.
+func (t *Turn) ExpiresAt() time.Time { return expiryTime(t.currentExpiry()) }
 
-// hasEntries reports whether the grain of a turn has entries in the collection.
-func (c *collection) hasEntries(t *kind.Turn) bool {
-	if c.KeyType != "" {
-		table, err := t.Entries.Table(&c.Collection) // fails only if the stored keys have another type
-		return err == nil && table.Len() > 0
+func (t *Turn) currentExpiry() int64 {
+	t.lock()
+	defer t.unlock()
+	if t.setsExpiry {
+		return t.expiry
 	}
-	feed, err := t.Entries.Feed(&c.Collection) // fails only if a table is stored under the feed's name
-	return err == nil && feed.Len() > 0
+	return t.expires
 }
 
-// expire runs the turn of a collection's reminder. A vacant grain that has no entries left ceases to exist.
-func (s *state) expire(t *kind.Turn, q *command) (changed bool, err error) {
-	m := s.sharedState.machine
-	changed, err = s.react(t, q, &undeclared, noHandler, func(_ *state, t *Turn, q *command, _ *answer) error {
-		var x expiry
-		if err := json.Unmarshal(q.GetRequest(), &x); err != nil {
-			return failure.Wrap(err, failure.InvalidField, "the request of %s is invalid: %v", kind.MethodExpire, err)
+func expiryTime(millis int64) time.Time {
+	if millis == 0 {
+		return time.Time{}
+	}
+	return time.UnixMilli(millis).UTC()
+}
+
+// Due implements kind.State. It returns the grain's expiry in Unix milliseconds, or 0, even if the state is sealed.
+func (s *state) Due() int64 {
+	if s.meta == nil {
+		return 0
+	}
+	return s.meta.expires
+}
+
+var errExpiryTooNew = failure.New(failure.StateTooNew,
+	"a grain cannot have an expiry until every node of the cluster runs this release of Quern; nothing was done").After(time.Second)
+
+// setExpiry changes the expiry at the end of a turn, whose snapshot can undo that.
+func (s *state) setExpiry(t *kind.Turn, at int64) error {
+	if !t.Upgraded() {
+		return errExpiryTooNew
+	}
+	if s.Absent() {
+		if _, err := s.create(t); err != nil {
+			return err
 		}
-		switch c := m.collection(x.Feed); {
-		case c == nil || c.period == 0: // the program has no such period any more
-		case c.KeyType != "":
-			t.deleteExpired(c)
-		default:
-			t.trimExpired(c, x.After)
+	}
+	switch {
+	case s.Absent():
+		return failure.New(failure.HandlerFailed, "%s/%s cannot have an expiry, because its zero state cannot be encoded; the change was undone", s.sharedState.name, t.Key())
+	case s.meta == nil:
+		s.meta = &stateMeta{checked: s.checked()}
+	}
+	s.meta.expires = at
+	return nil
+}
+
+// expire deletes a grain whose expiry has passed. It does not open the state, so even an unreadable one expires. It changes
+// the state only once nothing can fail any more, and therefore takes no snapshot.
+func (s *state) expire(t *kind.Turn) (changed bool, err error) {
+	if r, ok := t.Ended.(*rerun); ok {
+		err = r.err
+	} else if t.Entries != nil {
+		seen := s.face(t)
+		err = seen.try(func() error { return markDeleted(s, seen, nil, nil) })
+		if errors.Is(err, kind.ErrMiss) {
+			return false, s.runOffShard(t, new(command), true, markDeleted)
 		}
-		return nil
-	})
-	if err != nil || !s.vacant() || m.hasEntries(t) {
-		return changed, err
+	}
+	if err != nil {
+		return false, err
 	}
 	s.clear()
+	if t.Entries != nil {
+		t.Entries.ClearAll(true)
+	}
 	return true, nil
 }
 
-// trimExpired removes the oldest entries of a feed that have expired, and sets the next reminder. The entries
-// up to the given one have been examined already.
-//
-// It reads every entry that it removes, because an import can bring times in any order. An entry whose time is
-// unknown is removed together with the next one that expires.
-func (t *Turn) trimExpired(c *collection, after uint64) {
-	n, last := t.extent(c)
-	now := t.turn.Seen()
-	removed := last - n
-	next := expiry{Feed: c.Name}
-	due := now + c.period // no entry that has yet to be appended expires sooner
-	entries, size := 0, 0
-	t.walk(c, kind.AppendKeyUint(nil, after), kind.Above, func(key, record []byte) bool {
-		seq, _, _ := kind.CutKeyUint(key)
-		e, _ := kind.ParseEntry(record) // a malformed record has no time
-		if e.Time != 0 && e.Time > now-c.period {
-			due = max(min(e.Time, kind.MaxDue)+c.period, now+c.pause())
-			return false
-		}
-		if e.Time != 0 {
-			removed = seq
-		}
-		entries++
-		size += len(record)
-		if entries == expiryEntries || size >= expiryBytes {
-			next.After = seq
-			due = now
-			return false
-		}
-		return true
-	})
-	t.feed(c, false).Trim(last - removed)
-	if removed < last {
-		next.remind(t, due)
-	}
-}
-
-// pause returns the least time between two expiries, in milliseconds.
-func (c *collection) pause() int64 { return min(expiryPause, c.period/10) }
-
-// expiryOf returns the time at which an entry of a table expires, in Unix milliseconds.
-func (c *collection) expiryOf(key []byte) int64 {
-	at, _, _ := kind.CutKeyTime(key) // the table was opened with this type
-	return at.Add(time.Millisecond-1).UnixMilli() + c.period
-}
-
-// remindIfFirst sets the reminder of a table if the key that a turn has put is the table's lowest.
-func (c *collection) remindIfFirst(t AnyTurn, key unsafe.Pointer) {
-	v, encoded := t.reader(), c.encodeKey(key)
-	if v.isFirst(c, encoded) {
-		expiry{Feed: c.Name}.remind(t, max(c.expiryOf(encoded), v.millis()))
-	}
-}
-
-// isFirst reports whether a table has no lower key. Unlike seek, it does not count as a read of the handler.
-func (v *View) isFirst(c *collection, key []byte) bool {
-	v.access.lock()
-	defer v.access.unlock()
-	table := v.table(c, true)
-	if table == nil {
-		return false
-	}
-	_, _, found, err := table.Seek(key, kind.Below)
-	return v.access.check(err) && !found
-}
-
-// deleteExpired removes the lowest entries of a table that have expired, and sets the next reminder.
-func (t *Turn) deleteExpired(c *collection) {
-	now := t.turn.Seen()
-	next := expiry{Feed: c.Name}
-	entries, size := 0, 0
-	t.walk(c, nil, kind.AtOrAbove, func(key, record []byte) bool {
-		if due := c.expiryOf(key); due > now {
-			next.remind(t, max(due, now+c.pause()))
-			return false
-		}
-		if entries == expiryDeletes || size >= expiryBytes {
-			next.remind(t, now)
-			return false
-		}
-		entries++
-		size += len(record)
-		return t.access.check(t.table(c, true).Delete(key))
-	})
+// markDeleted is a handler that makes Turn.try end the grain's subscriptions.
+func markDeleted(_ *state, t *Turn, _ *command, _ *answer) error {
+	t.Delete()
+	return nil
 }

@@ -53,8 +53,13 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 			return false, err
 		}
 	}
-	if !q.Replaces(absent, same) {
+	// A grain that has more than a state is imported even if it has expired. Its expiry then decides what remains.
+	onlyState := q.Collections == nil && len(q.Filled) == 0 && len(q.GetMessages()) == 0
+	if (onlyState && q.Over(t, next.Due())) || !q.Replaces(absent, same) {
 		return false, nil
+	}
+	if next.Due() != 0 && !t.Upgraded() {
+		return false, errExpiryTooNew
 	}
 	if q.Trial {
 		gap, err := s.gapOf(t, q.GetState())
@@ -120,7 +125,7 @@ func (m *machine) ToJSON(record []byte) ([]byte, bool) {
 	if !ok {
 		return nil, false
 	}
-	record, err := proto.Marshal(&storev1.GrainState{Version: e.GetVersion(), State: text.Value})
+	record, err := proto.Marshal(&storev1.GrainState{Version: e.GetVersion(), State: text.Value, ExpiresAtMs: e.GetExpiresAtMs()})
 	return record, err == nil
 }
 

@@ -31,13 +31,15 @@ func (s *state) Decode(record []byte) error {
 		return err
 	}
 	s.seal(bytes.Clone(record), nil)
+	s.meta.expires = kind.ExpiryOf(record)
 	return nil
 }
 
-// seal replaces the state with an undecoded record, which is nil if the value is lost.
+// seal replaces the state with an undecoded record, which is nil if the value is lost. The expiry stays.
 func (s *state) seal(record []byte, unreadable error) {
+	expires := s.Due()
 	s.clear()
-	s.meta = &stateMeta{undecoded: &undecoded{record: record, unreadable: unreadable}}
+	s.meta = &stateMeta{undecoded: &undecoded{record: record, unreadable: unreadable}, expires: expires}
 	s.meta.measured(len(record))
 }
 
@@ -58,6 +60,8 @@ func (m *machine) envelope(record []byte) (e kind.Entry, err error) {
 			e.Type, n = protowire.ConsumeFixed32(record)
 		case field == fieldState && wireType == protowire.BytesType:
 			e.Value, n = protowire.ConsumeBytes(record)
+		case field == kind.FieldExpires && wireType == protowire.VarintType:
+			_, n = protowire.ConsumeVarint(record)
 		default:
 			tooNew, n = true, protowire.ConsumeFieldValue(field, wireType, record)
 		}
@@ -176,8 +180,9 @@ func (m *machine) decode(record []byte) (*state, error) {
 		unknown = m.form.plan.Unknown(e.Value)
 	}
 	vacant := bytes.HasPrefix(record, []byte(vacantMark)) && s.empty() // an upgrade may have added data
-	if vacant || unknown != nil || e.Version < m.states.version || !m.form.fixed() {
-		s.meta = &stateMeta{vacant: vacant}
+	expires := kind.ExpiryOf(record)
+	if vacant || expires != 0 || unknown != nil || e.Version < m.states.version || !m.form.fixed() {
+		s.meta = &stateMeta{vacant: vacant, expires: expires}
 		s.meta.keep(unknown)
 		s.meta.measured(len(e.Value))
 	}

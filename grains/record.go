@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/plan"
 )
 
@@ -86,7 +87,8 @@ func (s *state) Append(b []byte) ([]byte, error) {
 	if s.meta != nil {
 		s.meta.measured(size)
 	}
-	return slices.Replace(b, start, start+room, protowire.AppendVarint(length[:0], uint64(size))...), nil
+	b = slices.Replace(b, start, start+room, protowire.AppendVarint(length[:0], uint64(size))...)
+	return kind.AppendUint(b, kind.FieldExpires, uint64(s.Due())), nil
 }
 
 // write appends the encoded state without its envelope. It also returns the unknown members that

@@ -173,7 +173,7 @@ func (s *state) listWork(t *kind.Turn, q *command, a *answer) (changed bool, err
 		return false, err
 	}
 	h := s.sharedState.machine
-	seen := h.face(t)
+	seen := s.face(t)
 	err = seen.try(func() error { return h.describeWork(s, seen, q, a) })
 	if err == kind.ErrMiss { //nolint:errorlint // as in Apply
 		return false, s.runAgain(t, q, false, h.describeWork)

@@ -115,7 +115,7 @@ func (h *handler) prepareSlow(s *state, t *kind.Turn, request proto.Message) err
 	if err := s.sharedState.copy(c.state, s); err != nil {
 		return err
 	}
-	s.sharedState.enter(&c.turn.Turn, t)
+	s.sharedState.enter(&c.turn.Turn, t, s.Due())
 	c.turn.shared = &c.turn.mu
 	return c
 }

@@ -92,8 +92,8 @@ func (m *machine) absentState() *state {
 }
 
 // noRecord is shared by the states of all grains that do not exist, and must not be changed. A grain exists
-// from the first turn that leaves data in its state, or that adds an entry, until it is deleted.
-// If it is vacant, it also ends when its last entry expires.
+// from the first turn that leaves data in its state, adds an entry or sets an expiry, until it is deleted or expires.
+// If it is vacant and has no expiry, it also ends when its last entry expires.
 var noRecord stateMeta
 
 // Absent implements kind.Deletable.
@@ -105,6 +105,7 @@ func (s *state) vacant() bool { return s.meta != nil && s.meta.vacant }
 // stateMeta holds metadata about a state.
 type stateMeta struct {
 	undecoded *undecoded
+	expires   int64 // see state.Due
 	// size is the size of the encoded state when the state was last encoded or decoded, plus an
 	// upper bound on the growth since then.
 	size int32
@@ -160,9 +161,6 @@ func (s *state) Assign(kind.State) {}
 // HasUnstored implements kind.Forgetter.
 func (s *state) HasUnstored() bool { return s.sharedState.form.plan.HasUnstored() }
 
-// Due implements kind.State.
-func (s *state) Due() int64 { return 0 }
-
 // Size implements kind.Sizer.
 func (s *state) Size() int {
 	if s.meta == nil {
@@ -179,10 +177,10 @@ func (s *state) clear() {
 
 // Apply implements kind.State.
 func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool, err error) {
-	if request == nil {
-		return false, nil // user-defined states have no timer turns
-	}
 	t.Finished = s.sharedState.release
+	if request == nil {
+		return s.expire(t)
+	}
 	if t.Returned != nil {
 		return s.returned(t, request)
 	}
@@ -226,7 +224,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	case m.slow != nil:
 		return false, m.prepareSlow(s, t, request)
 	}
-	seen := shared.face(t)
+	seen := s.face(t)
 	if in, a := m.handedRequest(request), m.handableReply(reply); in != nil && a != nil {
 		err = seen.try(func() error { return m.runHanded(s, seen, in, a) })
 	} else {
@@ -291,7 +289,7 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 	case method == kind.MethodPurge:
 		return s.purge(t)
 	case method == kind.MethodExpire && t.Message:
-		return s.expire(t, q)
+		return s.expireEntries(t, q)
 	case method == kind.MethodEdit:
 		return s.edit(t, q)
 	case method == invoke.GrainMessages && askedWork(q) != "":
@@ -317,7 +315,7 @@ func (s *state) deleteUnreadable(t *kind.Turn, q *command, a *answer) (changed b
 	if err := shared.remember(s); err != nil {
 		return false, err
 	}
-	seen := shared.face(t)
+	seen := s.face(t)
 	err = seen.try(func() error { return deleteGrain(s, seen, q, a) })
 	if errors.Is(err, kind.ErrMiss) {
 		s.Undo()
@@ -352,7 +350,7 @@ func deleteGrain(_ *state, t *Turn, _ *command, a *answer) error {
 // finish applies the effects of a handler and checks the resulting state.
 func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 	creates := e.added && !e.deleted && s.Absent()
-	if e.wrong == nil && len(e.sent) == 0 && !e.deleted && !creates {
+	if e.wrong == nil && len(e.sent) == 0 && !e.deleted && !creates && !e.setsExpiry {
 		changed, err = s.sharedState.check(s, t)
 		if changed {
 			s.settleAbsent()
@@ -379,6 +377,9 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 	changed, err = s.sharedState.check(s, t)
 	if err == nil && creates && s.Absent() {
 		changed, err = s.create(t)
+	}
+	if err == nil && e.setsExpiry && !e.deleted && e.expiry != s.Due() {
+		changed, err = true, s.setExpiry(t, e.expiry)
 	}
 	if err != nil {
 		return false, err
@@ -444,7 +445,7 @@ func (s *state) react(t *kind.Turn, q *command, m *method, index int, handle enc
 	if err := shared.remember(s); err != nil {
 		return false, err
 	}
-	seen := shared.face(t)
+	seen := s.face(t)
 	err = seen.try(func() error { return handle(s, seen, q, nil) })
 	if err == kind.ErrMiss { //nolint:errorlint // as in Apply
 		return false, s.runAgain(t, q, true, handle)

@@ -41,6 +41,18 @@ func TestDeleteKeepsUnsentEntries(t *testing.T) {
 				p.t.Fatal(err)
 			}
 		},
+		"expiry": func(p *press) {
+			p.edit(func(_ *paper, t *grains.Turn) { t.ExpireAt(t.Now().Add(time.Second)) })
+			bubble.Pass(2 * time.Second)
+		},
+		"expiry before a call": func(p *press) {
+			p.edit(func(_ *paper, t *grains.Turn) { t.ExpireAt(t.Now()) })
+			p.edit(func(_ *paper, t *grains.Turn) {
+				if n := issues.Len(t); n != 0 {
+					p.t.Errorf("the expired grain has %d entries", n)
+				}
+			})
+		},
 		"release without the feed": func(p *press) {
 			p.feed = grains.NewFeed[string]("Paper", "other")
 			p.restart()

@@ -24,6 +24,7 @@ type View struct {
 	info    *callinfo.Info
 	from    kind.Address // empty unless the turn handles a message
 	clock   turnClock
+	expires int64 // the grain's expiry before the turn; see state.Due
 }
 
 // turnClock holds the time of one run of an ordinary handler.
@@ -60,6 +61,9 @@ func (v *View) millis() int64 {
 	}
 	if v.clock.now == 0 {
 		v.clock.now = v.turn.Seen()
+		if v.expires > longExpired { // the turn has begun before the expiry
+			v.clock.now = min(v.clock.now, v.expires-1)
+		}
 	}
 	return v.clock.now
 }
@@ -117,13 +121,15 @@ type AnyTurn interface {
 	Delete()
 	DeleteAndCancel()
 	Purge()
+	ExpireAt(at time.Time)
+	ExpiresAt() time.Time
 	more() *effects
 	ownKind() *machine
 }
 
 func (t *Turn) ownKind() *machine { return t.machine }
 
-// effects holds the messages, reminders and deletion that a turn requests. The handler owns the
+// effects holds the messages, reminders, expiry and deletion that a turn requests. The handler owns the
 // effects until the handler returns.
 type effects struct {
 	stored   string // the name under which the kind is stored
@@ -136,9 +142,12 @@ type effects struct {
 	cancels  bool // the handler has called DeleteAndCancel
 	purged   bool // implies deleted
 	added    bool // the handler has added an entry to a table or a feed
-	sent     []kind.Message
-	bytes    int   // total size of the sent messages
-	wrong    error // the first error from Send
+	// expiry is valid if setsExpiry is true; see state.Due.
+	setsExpiry bool
+	expiry     int64
+	sent       []kind.Message
+	bytes      int   // total size of the sent messages
+	wrong      error // the first error from Send
 	// shared guards id and the fields below seq in a SlowTurn. It is nil in an ordinary turn.
 	shared *sync.Mutex
 }
@@ -172,7 +181,7 @@ func (e *effects) begin(t *kind.Turn) {
 	e.due = t.Due
 	e.schedule = t.Schedule
 	e.seq = t.Seq
-	e.added = false
+	e.added, e.setsExpiry = false, false
 	if e.id != "" || e.deleted || e.wrong != nil || len(e.sent) > 0 {
 		clear(e.sent)
 		e.id, e.wrong = "", nil
@@ -264,18 +273,18 @@ func (t *Turn) Due() time.Time {
 
 // face returns the Turn that is passed to handlers. Each shard reuses a single Turn, because a
 // shard runs one turn at a time.
-func (m *machine) face(t *kind.Turn) *Turn {
+func (s *state) face(t *kind.Turn) *Turn {
 	seen, ok := t.Face.(*Turn)
 	if !ok {
 		seen = new(Turn)
 		t.Face = seen
 	}
-	m.enter(seen, t)
+	s.sharedState.enter(seen, t, s.Due())
 	return seen
 }
 
-// enter prepares the Turn seen for a handler of the kind.
-func (m *machine) enter(seen *Turn, t *kind.Turn) {
+// enter prepares the Turn seen for a handler of the kind, whose grain has the given expiry.
+func (m *machine) enter(seen *Turn, t *kind.Turn, expires int64) {
 	a := &seen.access
 	if seen.machine != m {
 		seen.machine = m
@@ -289,6 +298,7 @@ func (m *machine) enter(seen *Turn, t *kind.Turn) {
 	seen.key = t.Key()
 	seen.info = t.Info
 	seen.clock = turnClock{}
+	seen.expires = expires
 	if t.Message {
 		seen.from = t.From
 	} else if seen.from.Kind != "" {

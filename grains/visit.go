@@ -92,7 +92,7 @@ func (s *state) visitEntries(t *kind.Turn, v *kind.Visit, a *answer) error {
 		a.Reply = t.rewriteEntries(shared.migrated(), q.GetRequest())
 		t.end()
 	}
-	seen, own := shared.face(t), new(answer) // a handler that hangs must not keep the reply
+	seen, own := s.face(t), new(answer) // a handler that hangs must not keep the reply
 	err := seen.try(func() error {
 		rewrite(seen, q, own)
 		return nil

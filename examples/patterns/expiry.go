@@ -12,27 +12,20 @@ const day = 24 * time.Hour
 // Login is the state of one browser's login. The grain's key is a random token.
 //
 //quern:kind
-type Login struct {
-	User  string
-	Until time.Time
-}
+type Login struct{ User string }
 
 // LoggedOut refuses a login that has expired, or that has never existed.
 const LoggedOut = failure.Refusal("LOGGED_OUT")
 
-// Extend makes the login last for another day. The new reminder replaces the old one.
+// Extend makes the login last for another day.
 func (l *Login) Extend(t *grains.Turn, user string) {
 	l.User = user
-	l.Until = t.Now().Add(day)
-	SendToLogin(t, t.Key()).expire(grains.At(l.Until), grains.Named("expire"))
+	t.ExpireAt(t.Now().Add(day))
 }
 
-//quern:internal
-func (*Login) expire(t *grains.Turn) { t.Delete() }
-
-// Who checks the time itself, because a reminder can be late.
-func (l *Login) Who(t *grains.View) (string, error) {
-	if !t.Now().Before(l.Until) {
+// Who finds the zero state once the login has expired.
+func (l *Login) Who(*grains.View) (string, error) {
+	if l.User == "" {
 		return "", LoggedOut
 	}
 	return l.User, nil

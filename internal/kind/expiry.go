@@ -1,6 +1,32 @@
 package kind
 
-import "slices"
+import (
+	"slices"
+
+	"google.golang.org/protobuf/encoding/protowire"
+)
+
+// FieldExpires is the number of the field expires_at_ms in quern.store.v1.GrainState.
+const FieldExpires = protowire.Number(5)
+
+// ExpiryOf returns the time at which a grain of a user-defined kind expires, in Unix milliseconds, or 0 if it never does.
+// The argument is the record of its state, without the header.
+func ExpiryOf(state []byte) (at int64) {
+	EachField(state, func(field protowire.Number, v uint64, _ []byte) bool {
+		if field == FieldExpires {
+			at = max(int64(v), 0)
+		}
+		return true
+	})
+	return at
+}
+
+// Expired reports whether the result of [ExpiryOf] has come. The deletion of a grain can be late, so whoever shows a
+// stored state must ask.
+func Expired(state []byte, now int64) bool {
+	at := ExpiryOf(state)
+	return at != 0 && at <= now
+}
 
 // MethodExpire is the method of the reminder that removes the expired entries of a collection. No kind can declare
 // that name, so an earlier release keeps such a reminder waiting.

@@ -52,7 +52,8 @@ type State interface {
 	// *failure.Error, the shard undoes all changes. The shard treats the error like a reply: the
 	// error is stored under the operation's idempotency key and waits at the output gate.
 	//
-	// The command is nil if the turn runs because the time returned by the method Due has come.
+	// The command is nil if the turn runs because the time returned by the method Due has come. A [Detacher] then
+	// deletes its grain. It runs none of the program's code, sends nothing, and may return a [Rerun].
 	Apply(t *Turn, command, reply proto.Message) (changed bool, err error)
 	// Assign makes the receiver equal to another state of the same kind. The shard uses Assign to
 	// undo a turn.

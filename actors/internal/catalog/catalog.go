@@ -192,3 +192,8 @@ func (c *Catalog) Unknown(name string) error {
 	return failure.New(failure.UnknownKind, "%s does not serve kind %s (it serves %s); add the kind to Config.Kinds",
 		c.node, name, strings.Join(names, ", "))
 }
+
+// IsGrain reports whether a key and any name of a kind identify the given grain.
+func (c *Catalog) IsGrain(grain kind.Address, name, key string) bool {
+	return key == grain.Key && c.StoredName(name) == c.StoredName(grain.Kind)
+}

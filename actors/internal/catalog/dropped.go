@@ -71,8 +71,12 @@ type droppedState struct {
 	before []byte // the record when the latest turn began
 }
 
-// Apply implements kind.State. It leaves all commands but a visit and a purge to the runtime.
+// Apply implements kind.State. It leaves all commands but an expiry, a visit and a purge to the runtime.
 func (s *droppedState) Apply(t *kind.Turn, command, _ proto.Message) (changed bool, err error) {
+	if command == nil {
+		s.clear(t)
+		return true, nil
+	}
 	if _, visit := command.(*kind.Visit); visit {
 		return false, nil
 	}
@@ -82,12 +86,17 @@ func (s *droppedState) Apply(t *kind.Turn, command, _ proto.Message) (changed bo
 	if err := t.RequireOperator("purge"); err != nil {
 		return false, err
 	}
+	s.clear(t)
+	t.Sent = append(t.Sent, kind.Message{Cancel: true, Purge: true})
+	return true, nil
+}
+
+// clear removes the state and the entries.
+func (s *droppedState) clear(t *kind.Turn) {
 	s.record = nil
 	if t.Entries != nil {
 		t.Entries.ClearAll(false)
 	}
-	t.Sent = append(t.Sent, kind.Message{Cancel: true, Purge: true})
-	return true, nil
 }
 
 func (s *droppedState) Decode(record []byte) error {
@@ -102,7 +111,7 @@ func (s *droppedState) List(_ *kind.Turn, buffer []byte, _ []string) (kind.Listi
 
 func (s *droppedState) Append(b []byte) ([]byte, error) { return append(b, s.record...), nil }
 func (s *droppedState) Size() int                       { return len(s.record) }
-func (*droppedState) Due() int64                        { return 0 }
+func (s *droppedState) Due() int64                      { return kind.ExpiryOf(s.record) }
 func (*droppedState) Assign(kind.State)                 {} // the shard calls Undo instead
 func (s *droppedState) Begin(kind.State)                { s.before = s.record }
 func (s *droppedState) Undo()                           { s.record = s.before }

@@ -42,6 +42,7 @@ func (s *Scanner) copyStates(ctx context.Context, at *place, page *changesPage, 
 	prefix := record.AppendStateKey(nil, name, "")
 	end := record.PrefixEnd(prefix)
 	page.reserve(limit)
+	now := s.Time().UnixMilli()
 	for from := *at.copying; int(from.shard) < s.Shards; from = (copyPosition{shard: from.shard + 1}) {
 		if at.numbers[from.shard] == 0 { // all changes of this shard are later than the copy
 			continue
@@ -62,6 +63,9 @@ func (s *Scanner) copyStates(ctx context.Context, at *place, page *changesPage, 
 				return false
 			}
 			state, _ = kind.CutMark(state)
+			if kind.Expired(state, now) {
+				state = nil
+			}
 			page.add(page.keep(key), header.Change, state)
 			return true
 		})

@@ -44,7 +44,7 @@ func (ev *evaluator) value(e *entry, q *Query) (value proto.Message, exists bool
 	if ev.state.Decode(e.state) != nil {
 		return nil, true
 	}
-	if due := ev.state.Due(); due != 0 && due <= ev.now {
+	if due := ev.state.Due(); due != 0 && due <= ev.now && !ev.kind.UserCode { // see kind.Expired for the others
 		if err := ev.apply(e.key, nil, nil); err != nil {
 			return nil, true
 		}

@@ -17,7 +17,7 @@ import (
 // is neither served nor stored, with INVALID_FIELD if the cursor is invalid, and with
 // CONDITION_FAILED if the caller would not understand a key.
 func (s *Scanner) Export(ctx context.Context, q *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
-	p := &exporter{s: s, q: q, out: new(quernv1.TransferServiceExportResponse)}
+	p := &exporter{s: s, q: q, out: new(quernv1.TransferServiceExportResponse), now: s.Time().UnixMilli()}
 	if err := p.page(ctx); err != nil {
 		return nil, err
 	}
@@ -32,6 +32,7 @@ type exporter struct {
 	name  string // the name under which the kind is stored
 	kind  *Kind  // nil if this node does not serve the kind
 	after string // the last key of the previous page
+	now   int64  // the time at which user-defined grains count as expired, or 0 if none does
 	// incoming holds the messages in transit to grains of the kind, by the recipient's key.
 	incoming map[string][]inTransit
 }
@@ -117,6 +118,9 @@ func (p *exporter) first(ctx context.Context) (string, error) {
 // sends reports whether grains of the kind can have messages and collections.
 func (p *exporter) sends() bool { return p.kind == nil || p.kind.UserCode }
 
+// hasExpired reports whether a state belongs to a grain of a user-defined kind that has expired.
+func (p *exporter) hasExpired(state []byte) bool { return p.sends() && kind.Expired(state, p.now) }
+
 // keys adds the keys of the page to p.out. It returns the cursor of the next page, or "" if the kind
 // has no further keys.
 func (p *exporter) keys(ctx context.Context) (next string, err error) {
@@ -130,6 +134,9 @@ func (p *exporter) keys(ctx context.Context) (next string, err error) {
 		records[i].Key = found[i].key
 		records[i].State = found[i].state
 		records[i].More = found[i].more || (marked && p.sends())
+		if !records[i].GetMore() && p.hasExpired(found[i].state) {
+			records[i].State = nil
+		}
 	}
 	n, rest, err := p.complete(ctx, records)
 	if err != nil {
@@ -185,7 +192,7 @@ func (s *Scanner) countKeys(ctx context.Context, name, prefix string) (uint64, e
 
 // finisher prepares the states of a page for output.
 type finisher struct {
-	expirer     *evaluator       // set if the kind's states can expire
+	expirer     *evaluator       // set if the kind is built in
 	transcriber kind.Transcriber // set if the kind's states can be converted to JSON
 }
 

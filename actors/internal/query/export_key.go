@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -41,6 +42,9 @@ func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *par
 	if err := p.readMessages(ctx, shard, r); err != nil {
 		return nil, err
 	}
+	if p.hasExpired(r.GetState()) {
+		p.expire(r, c)
+	}
 	if r.More, err = p.readEntries(ctx, shard, r, c); err != nil {
 		return nil, err
 	}
@@ -51,6 +55,28 @@ func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *par
 		rest = c
 	}
 	return rest, err
+}
+
+// expire removes from a key what its grain's shard is about to delete. If subscribers still wait for entries, only a shard
+// can tell what remains. The key then stays whole, and expires as soon as it has been imported.
+func (p *exporter) expire(r *quernv1.KeyRecord, c *partCursor) {
+	heads, err := record.DecodeHeads(c.Heads)
+	if err != nil || slices.ContainsFunc(heads, func(h record.Head) bool { return h.HasUnsent() }) { // readEntries reports the error
+		return
+	}
+	for i := range heads {
+		heads[i] = record.Head{Collection: heads[i].Collection, Last: heads[i].Last}
+	}
+	c.Heads = record.AppendHeads(nil, heads)
+	r.State = nil
+	isOwn := func(name, key string) bool { return key == c.Key && p.s.storedName(name) == p.name }
+	r.Messages = slices.DeleteFunc(r.Messages, func(m *storev1.MessageRecord) bool {
+		isReminder := m.GetDueAtMs() != 0 && m.GetTask() == nil && m.GetRefusal() == nil
+		return isReminder && isOwn(m.GetKind(), m.GetKey()) && isOwn(m.GetFromKind(), m.GetFromKey())
+	})
+	if len(r.GetMessages()) == 0 {
+		r.Messages = nil
+	}
 }
 
 // readSingles reads the records of which a key has at most one: its state and its fencing tokens into r, and the heads of

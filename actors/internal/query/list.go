@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/internal/kind"
 )
 
 // Query asks for one page of the keys of a kind.
@@ -52,6 +54,9 @@ func (s *Scanner) List(ctx context.Context, k Kind, q *Query, found func(key str
 		e := p.at(i)
 		next = e.key
 		size += len(e.state)
+		if k.UserCode && kind.Expired(e.state, ev.now) {
+			continue
+		}
 		if value, exists := s.valueOf(ctx, ev, &e, q); exists {
 			found(e.key, value)
 			keys++

@@ -158,11 +158,15 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 	if err != nil {
 		return err
 	}
+	now := s.Time().UnixMilli()
 	for _, h := range hits {
 		if h.header, h.state, err = record.CutHeader(h.state); err != nil {
 			return unreadableState(name, h.key, err)
 		}
 		h.state, _ = kind.CutMark(h.state)
+		if kind.Expired(h.state, now) {
+			h.state, h.header.Entries = nil, nil
+		}
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -32,6 +33,8 @@ type Window struct {
 	pending pending
 	// refreshing is set during Refresh, which may extend a page beyond its last row.
 	refreshing bool
+	// expires is the earliest expiry of a grain that the window has read, or 0. The notice of its deletion can be late.
+	expires int64
 }
 
 // contents is the part of a window that differs between pages and totals.
@@ -123,13 +126,31 @@ func (w *Window) Reset(shards []uint32) (stale bool) {
 func (w *Window) Stale() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.checkExpiry()
 	return !w.pending.empty()
+}
+
+// noteExpiry must be called with the stored state of each row.
+func (w *Window) noteExpiry(state []byte) {
+	if at := kind.ExpiryOf(state); at != 0 {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.expires = host.Earlier(w.expires, at)
+	}
+}
+
+// checkExpiry makes the next refresh read everything if a row may have expired. The mutex must be held.
+func (w *Window) checkExpiry() {
+	if w.expires != 0 && w.expires <= w.scanner.Time().UnixMilli() {
+		w.pending.all, w.expires = true, 0
+	}
 }
 
 // take begins a refresh, and returns what is pending.
 func (w *Window) take() pending {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.checkExpiry()
 	taken := w.pending
 	w.pending = newPending()
 	w.refreshing = true

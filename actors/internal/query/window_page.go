@@ -192,6 +192,9 @@ func (c *pageContents) covers(position []byte) bool {
 
 // insert adds a row for each hit.
 func (c *pageContents) insert(ctx context.Context, hits []*hit) error {
+	for _, h := range hits {
+		c.noteExpiry(h.state)
+	}
 	out, err := c.scanner.respond(ctx, c.query, hits, nil)
 	if err != nil {
 		return err

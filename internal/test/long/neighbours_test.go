@@ -102,6 +102,10 @@ func TestMain(m *testing.M) {
 		serveArchives()
 		return
 	}
+	if os.Getenv(windowsEnv) != "" {
+		serveWindows()
+		return
+	}
 	if os.Getenv(collectorEnv) != "" {
 		serveAndCollect()
 		return
@@ -275,5 +279,6 @@ func p99(t *testing.T, c *client.Client, pause, d time.Duration) time.Duration {
 
 // BenchmarkLimits checks the latency and the CPU time of calls beside a heavy load.
 func BenchmarkLimits(b *testing.B) {
-	figure.Measure(b, "TestNeighbours", "TestTwiceTheSaturatingLoad", "TestAMillionReminders")
+	figure.Measure(b, "TestNeighbours", "TestTwiceTheSaturatingLoad", "TestAMillionReminders", "TestCostOfExpiry",
+		"TestShortLivedKeysPassThroughASmallNode")
 }

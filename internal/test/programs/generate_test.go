@@ -71,6 +71,7 @@ var opWeights = weights[spec.Op]{
 	{spec.Send, 14},
 	{spec.Start, 7},
 	{spec.Cancel, 3},
+	{spec.Expire, 5},
 	{spec.Delete, 3},
 	{spec.Purge, 4},
 }
@@ -410,6 +411,8 @@ func (g *generator) action(key string, op spec.Op) spec.Action {
 		a.N = g.hour + 1 + g.IntN(2)
 	case spec.Add:
 		a.N = oneOf(g, 1, 1, -1, 2)
+	case spec.Expire:
+		a.N = oneOf(g, -1, 0, 1, 1, 2, 3)
 	case spec.Measure:
 		a.N = oneOf(g, -2, -1, 0, 0, 1)
 	case spec.Put:

@@ -132,6 +132,7 @@ func (r *release[S, V]) keptFor(hours int) *release[S, V] {
 type viewer interface {
 	grains.Reader
 	Now() time.Time
+	ExpiresAt() time.Time
 	Caller() grains.Caller
 }
 
@@ -277,6 +278,12 @@ func (p performer[S, V]) change(s *S, t grains.AnyTurn, a spec.Action) {
 		task.Start(t, *a.Script, options...)
 	case spec.Cancel:
 		t.Cancel(a.Name)
+	case spec.Expire:
+		var at time.Time
+		if a.N >= 0 {
+			at = origin.Add(time.Duration(hourOf(t.Now())+a.N) * time.Hour)
+		}
+		t.ExpireAt(at)
 	case spec.Delete:
 		t.DeleteAndCancel()
 	case spec.DeleteIdle:
@@ -314,6 +321,9 @@ func (p performer[S, V]) view(s *S, t viewer) spec.View {
 		RowCount:   p.table.Len(t),
 		EntryCount: p.feed.Len(t),
 		Last:       int(p.feed.Last(t)),
+	}
+	if at := t.ExpiresAt(); !at.IsZero() {
+		v.Expires = max(hourOf(at), spec.Passed)
 	}
 	for key, value := range p.table.All(t) {
 		v.Rows = append(v.Rows, [2]int{key, p.number(value)})

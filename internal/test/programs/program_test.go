@@ -188,7 +188,7 @@ func describeScript(s *spec.Script) string {
 func describeAction(a spec.Action) string {
 	text := string(a.Op)
 	switch a.Op {
-	case spec.Get, spec.Require, spec.Add, spec.Remove, spec.Trim, spec.Measure:
+	case spec.Get, spec.Require, spec.Add, spec.Remove, spec.Trim, spec.Measure, spec.Expire:
 		text += fmt.Sprint(" ", a.N)
 	case spec.PutOff, spec.Fail, spec.Panic:
 		text += fmt.Sprintf(" before %dh", a.N)

@@ -63,6 +63,9 @@
 // One worker appends to feeds whose entries expire, and deletes ranges of a table whose keys have times. The two
 // programs have different periods. No entry may go early, and all must go without a further write.
 //
+// One worker renews grains that expire within seconds, with calls, transactions and messages. No grain may go early or be
+// seen late, its reminder must never run, and all must go without a further call.
+//
 // One worker purges grains, repeats their calls, and has replicas compact their files.
 //
 // Two workers write grains that have indexes, and compare each query with what they have written. The two

@@ -65,7 +65,7 @@ func newLoad(w *world) *load {
 		&followers{world: w, clients: l.clients}, l.subscriptions, &streamBatches{world: w, name: "tally"}, &streamBatches{world: w, name: "tally2"},
 		&schedules{w}, &kindRenames{w}, l.purges, l.transactions, &l.jointTransfers, &indexes{world: w}, &w.overloads,
 		&hungHandlers{world: w, blocked: make(map[string]bool)}, &w.workflows, &w.workflows.jobQueues, &expiries{w}, &messageChains{world: w}, &sharedLocks{w},
-		&w.lockedTasks, &rateLimits{world: w},
+		&w.lockedTasks, &rateLimits{world: w}, &expiringGrains{world: w},
 	}
 	if w.uses(wrongClocks) {
 		l.workloads = append(l.workloads, newGrainTimes(w))

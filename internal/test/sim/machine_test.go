@@ -158,7 +158,7 @@ func (p *process) kinds() []*grains.Kind {
 	}
 	release := w.release.Load()
 	return append(append(program(upgraded), w.workflows.kinds(p)...),
-		logbookKind(upgraded), lockerKind(upgraded), advertKind(upgraded, w.uses(lateTracking)), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
+		logbookKind(upgraded), visaKind(w), lockerKind(upgraded), advertKind(upgraded, w.uses(lateTracking)), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
 		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), millKind(), vaultKind(),
 		throttleKind(), purseKind(), stationKind(), springKind(), basinKind(), sundialKind(), turnstileKind(), w.tasks.kind(), w.lockedTasks.kind(), w.stops.kind(p.machine), w.localValues.kind(p), w.stuckMessages.kind(p))
 }

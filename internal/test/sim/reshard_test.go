@@ -151,6 +151,9 @@ func (e export) compare(ctx context.Context, c *client.Client) error {
 		if key[0] == handles.KindLock && strings.HasPrefix(key[1], pressPrefix) { // its short lease may expire at any time
 			continue
 		}
+		if key[0] == visaKindName { // so may these grains
+			continue
+		}
 		if !bytes.Equal(fallingField.ReplaceAll(e.lines[key], nil), fallingField.ReplaceAll(now.lines[key], nil)) {
 			return fmt.Errorf("%v was %s and is %s", key, e.lines[key], now.lines[key])
 		}

@@ -108,9 +108,9 @@ func (w *world) waitsForChange(r request) bool {
 }
 
 // mustWait reports whether a call writes to a grain whose slow handler is running. Reads do not wait, and see
-// the grain as it was before that handler.
+// the grain as it was before that handler, unless it is due to expire.
 func (w *world) mustWait(c *Call) bool {
-	return slices.ContainsFunc(c.Steps, func(s Step) bool { return s.Method != Read && w.busy(s.To) })
+	return slices.ContainsFunc(c.Steps, func(s Step) bool { return (s.Method != Read || w.isDue(s.To)) && w.busy(s.To) })
 }
 
 // serve lets a client's request take effect. That happens at one moment between the sending of the request

@@ -18,7 +18,7 @@
 //	turn.go      one run of a handler: states, tables, feeds, deletion and purges
 //	call.go      calls, transactions and idempotency keys
 //	mail.go      messages, reminders and subscriptions
-//	expiry.go    entries that expire
+//	expiry.go    grains and entries that expire
 //	job.go       slow handlers and tasks
 //	query.go     indexes, changes, and releases with other types
 //	model.go     the search through all orders, which has no rules of Quern

@@ -1,5 +1,34 @@
 package spec
 
+import "slices"
+
+// setExpiry performs the operation [Expire] in a turn at the given hour.
+func (g *grain) setExpiry(now, hours int) {
+	switch {
+	case hours < 0:
+		g.expires = 0
+	case hours == 0:
+		g.expires = Passed
+	default:
+		g.expires = now + hours
+	}
+}
+
+// isDue reports whether the expiry of a grain has come.
+func (w *world) isDue(key string) bool {
+	expires := w.grain(key).expires
+	return expires != 0 && expires <= w.hour
+}
+
+// expireGrain is like a deletion, but spares the grain's tasks and its delayed messages to other grains.
+func (w *world) expireGrain(key string) {
+	d := w.draft(key)
+	spared := slices.DeleteFunc(d.scheduled, func(m message) bool { return m.to == key && !m.task })
+	d.delete()
+	d.scheduled = spared
+	w.commit(d)
+}
+
 // KeepFor reports for how many hours the releases 1 and 2 keep the feed's entries and the readings. 0 means forever. Release 2
 // must not keep them longer, because the model does not know which release a grain has during an upgrade.
 func (m *Model) KeepFor(periods [2]int) { m.change(func(w *world) { w.periods = periods }) }
@@ -30,8 +59,10 @@ func (w *world) expireReading(key string) {
 	w.endIfBare(g)
 }
 
-// isBare reports whether a grain has no entries, and its state has never had data.
-func (g *grain) isBare() bool { return !g.hadData && len(g.table)+len(g.feed)+len(g.readings) == 0 }
+// isBare reports whether a grain has neither entries nor an expiry, and its state has never had data.
+func (g *grain) isBare() bool {
+	return !g.hadData && g.expires == 0 && len(g.table)+len(g.feed)+len(g.readings) == 0
+}
 
 // endIfBare is called when an entry has expired. After an import, Quern need not know that the grain is bare.
 func (w *world) endIfBare(g *grain) {

@@ -61,6 +61,7 @@ const (
 	Send        Op = "send"        // send Script to the Method of the grain To, with Name, After, Every and User
 	Start       Op = "start"       // start Script as a task, with Name, After, Attempts and User
 	Cancel      Op = "cancel"      // cancel the message, reminder or task with the Name
+	Expire      Op = "expire"      // let the grain expire in N hours, or never if N is negative
 	Delete      Op = "delete"      // delete the grain, and cancel all that it has scheduled
 	DeleteIdle  Op = "deleteIdle"  // the same, but fail if that would cancel a task or a message to another grain
 	Purge       Op = "purge"       // purge the grain
@@ -166,6 +167,9 @@ type Entry struct{ Seq, Hour, Value int }
 
 func (e Entry) String() string { return fmt.Sprintf("#%d=%d@%dh", e.Seq, e.Value, e.Hour) }
 
+// Passed is the expiry of a grain whose turn has set a time that had already come.
+const Passed = -1
+
 // A View is all that a handler can see of its grain, except for the text of the notes.
 type View struct {
 	Number, Notes int
@@ -176,11 +180,12 @@ type View struct {
 	Last          int
 	Subscribers   []string // sorted
 	Readings      []int    // sorted hours
+	Expires       int      // an hour, 0 for never, or [Passed]
 }
 
 func (v View) String() string {
-	return fmt.Sprintf("number %d notes %d table %d%v feed %d%v last %d subscribers %v readings %v",
-		v.Number, v.Notes, v.RowCount, v.Rows, v.EntryCount, v.Entries, v.Last, v.Subscribers, v.Readings)
+	return fmt.Sprintf("number %d notes %d table %d%v feed %d%v last %d subscribers %v readings %v expires %d",
+		v.Number, v.Notes, v.RowCount, v.Rows, v.EntryCount, v.Entries, v.Last, v.Subscribers, v.Readings, v.Expires)
 }
 
 // A Caller is the grain that has made a call or sent a message, if any, and the user on whose behalf it acts.

@@ -69,7 +69,7 @@ func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 		d.purge()
 	case s.Has(Delete), s.Has(DeleteIdle):
 		d.delete()
-	case s.Has(Put) || s.Has(Measure) || s.Has(Append):
+	case s.Has(Put) || s.Has(Measure) || s.Has(Append) || d.expires != 0:
 		d.exists = true
 		d.noteExistence()
 	default:
@@ -171,6 +171,9 @@ func (t *turn) perform(d *draft, a Action, id string) {
 	case Cancel:
 		d.cancel(a.Name)
 
+	case Expire:
+		d.setExpiry(t.now, a.N)
+
 	case Require, Refuse, Fail, Panic, Delete, DeleteIdle, Purge:
 		// They decide how the turn ends; see run.
 	case Invoke, Afresh:
@@ -198,6 +201,7 @@ func (g *grain) view() View {
 		EntryCount:  len(g.feed),
 		Readings:    g.readings,
 		Last:        g.last,
+		Expires:     g.expires,
 		Subscribers: slices.Sorted(maps.Keys(g.subscriptions)),
 	}
 	for _, key := range slices.Sorted(maps.Keys(g.table)) {
@@ -220,6 +224,7 @@ func (d *draft) delete() {
 	d.state = State{}
 	d.exists = false
 	d.hadData = false
+	d.expires = 0
 	clear(d.table)
 	d.usedTable = false
 	d.feed = nil

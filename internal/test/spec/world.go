@@ -38,10 +38,12 @@ type world struct {
 type grain struct {
 	state State
 	// exists is set from the first write that leaves data in the state until the grain is deleted, even if the
-	// state returns to zero. A new entry also sets it. Only queries can tell.
+	// state returns to zero. A new entry or an expiry also sets it. Only queries can tell.
 	exists bool
 	// hadData is set if the grain exists because of its state, and not only because of an entry.
 	hadData bool
+	// expires is as in a View.
+	expires int
 
 	table map[int]int
 	feed  []Entry
@@ -70,6 +72,15 @@ type event func(*world)
 
 // events returns all that can happen next. The world has settled if there is nothing.
 func (w *world) events() (all []event) {
+	// Nobody can tell when a grain that is due is really deleted, so that comes before all else, also during a pause.
+	for key := range w.grains {
+		if w.isDue(key) && !w.busy(key) {
+			all = append(all, func(w *world) { w.expireGrain(key) })
+		}
+	}
+	if len(all) > 0 {
+		return all[:1]
+	}
 	var timeouts []event
 	for ticket, r := range w.requests {
 		serve := func(w *world) { w.serve(ticket) }
@@ -97,7 +108,7 @@ func (w *world) backgroundEvents() (all []event) {
 			all = append(all, func(w *world) { w.continueJob(id) })
 		}
 	}
-	// A pause stops messages, reminders, tasks and expiry, but no calls.
+	// A pause stops messages, reminders, tasks and the expiry of entries, but no calls.
 	if w.paused {
 		return all
 	}

@@ -445,7 +445,7 @@ func (r *Reader) lock() error {
 
 func (r *Reader) grain() error {
 	m := &r.members
-	if err := r.reject("value", "text", "base64", "version", "expires_at", "permits", "holders", "queue"); err != nil {
+	if err := r.reject("value", "text", "base64", "version", "permits", "holders", "queue"); err != nil {
 		return err
 	}
 	version, err := parseUint32("state_version", m.stateVersion)
@@ -456,7 +456,11 @@ func (r *Reader) grain() error {
 	if err != nil {
 		return err
 	}
-	g := &storev1.GrainState{Version: version, Type: typ}
+	expires, err := parseExpiry(m.expires)
+	if err != nil {
+		return err
+	}
+	g := &storev1.GrainState{Version: version, Type: typ, ExpiresAtMs: expires}
 	switch {
 	case !isNull(m.state) && !isNull(m.stateBase64):
 		return errors.New("both state and state_base64 are set; use only one")
@@ -469,7 +473,7 @@ func (r *Reader) grain() error {
 		if g.State, err = base64.StdEncoding.DecodeString(bare(m.stateBase64)); err != nil {
 			return fmt.Errorf("state_base64: %w", err)
 		}
-	case m.stateBase64 != nil || version != 0 || typ != 0:
+	case m.stateBase64 != nil || version != 0 || typ != 0 || expires != 0:
 		return errors.New("one of the fields state and state_base64 must be set")
 	default:
 		return nil

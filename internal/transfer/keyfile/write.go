@@ -195,7 +195,8 @@ func appendGrain(b, state []byte) ([]byte, error) {
 		b = base64.StdEncoding.AppendEncode(append(b, `,"state_base64":"`...), text)
 		b = appendUint(append(b, `","state_type":`...), uint64(g.GetType()))
 	}
-	return strconv.AppendUint(append(b, `,"state_version":`...), uint64(g.GetVersion()), 10), nil
+	b = strconv.AppendUint(append(b, `,"state_version":`...), uint64(g.GetVersion()), 10)
+	return appendExpiry(b, g.GetExpiresAtMs()), nil
 }
 
 // appendMembers appends the fields of v as members of the line's object.

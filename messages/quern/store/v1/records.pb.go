@@ -947,8 +947,11 @@ type GrainState struct {
 	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	// The first 4 bytes, big endian, of the SHA-256 digest of the state message's full name, or 0
 	// if the state is JSON.
-	Type          uint32 `protobuf:"fixed32,2,opt,name=type,proto3" json:"type,omitempty"`
-	State         []byte `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
+	Type  uint32 `protobuf:"fixed32,2,opt,name=type,proto3" json:"type,omitempty"`
+	State []byte `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
+	// The time at which the grain expires, in Unix milliseconds, or 0 if it never does. The grain has
+	// a timer at that time or an earlier one.
+	ExpiresAtMs   int64 `protobuf:"varint,5,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1002,6 +1005,13 @@ func (x *GrainState) GetState() []byte {
 		return x.State
 	}
 	return nil
+}
+
+func (x *GrainState) GetExpiresAtMs() int64 {
+	if x != nil {
+		return x.ExpiresAtMs
+	}
+	return 0
 }
 
 // MessageRecord is a pending message between grains. It is stored at the recipient, at the
@@ -1517,12 +1527,13 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x04lock\x18\x01 \x01(\tR\x04lock\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1c\n" +
 	"\n" +
-	"used_at_ms\x18\x03 \x01(\x03R\busedAtMs\"P\n" +
+	"used_at_ms\x18\x03 \x01(\x03R\busedAtMs\"t\n" +
 	"\n" +
 	"GrainState\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\aR\x04type\x12\x14\n" +
-	"\x05state\x18\x03 \x01(\fR\x05state\"\xed\x04\n" +
+	"\x05state\x18\x03 \x01(\fR\x05state\x12\"\n" +
+	"\rexpires_at_ms\x18\x05 \x01(\x03R\vexpiresAtMs\"\xed\x04\n" +
 	"\rMessageRecord\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
