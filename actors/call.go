@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
@@ -151,6 +152,9 @@ func (p *callPool) event(event func(), a *activation, runsAny bool) *call {
 
 func (c *call) recycle() {
 	if !c.plain {
+		if c.txn != nil {
+			c.txn.recycle()
+		}
 		c.rare = rare{}
 		if c.parking.call != nil {
 			c.parking = parking{}
@@ -189,6 +193,14 @@ func (c *call) identify() kind.Identity {
 	default:
 		return c.identity
 	}
+}
+
+// appendReply appends the encoded reply of a call that has succeeded.
+func (c *call) appendReply(b []byte) ([]byte, error) {
+	if c.txn != nil && c.txn.batched != nil {
+		return append(b, c.txn.batched.command().Reply...), nil
+	}
+	return codec.Append(b, c.reply)
 }
 
 // release unpins the grains that were kept resident until the call's turn.

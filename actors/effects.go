@@ -17,19 +17,20 @@ import (
 // things. Every path that runs a handler ends in one of these ways:
 //
 //	begin ─► run ─┬─► apply                       the handler has succeeded
-//	              ├─► undo                        it has failed
+//	              ├─► undo                        it has failed, or its transaction has
 //	              ├─► abandon                     it does not return
-//	              └─► encode ─► decode ─► apply   it is a step of a transaction, which commits later
+//	              └─► encode ─► decode ─► apply   it is a step of a hold, which commits later
 //
 // A handler changes the state in place, so the state is not a field, and the callers pass on whether it
 // has changed. A deletion or a purge consists of an empty state, cleared collections and a message that
 // cancels others.
 //
 // A new kind of effect needs a field here or in Turn, one in storev1.Effects, and a line in each of the
-// methods empty, discard, apply, encode and decode. TestEveryEffectIsOnEveryPath checks that.
+// methods empty, discard, apply, exchange, encode and decode. TestEveryEffectIsOnEveryPath checks that.
 //
-// The shard has one effects for all its turns. Steps that run off the shard have their own, and there
-// use only the methods that take no shard.
+// The shard has one effects for all its turns. A transaction with several grains in the shard sets the effects
+// of each aside while the next one runs; see effects.exchange. Steps that run off the shard have their own
+// effects, and there use only the methods that take no shard.
 //
 // Invariant: the shard's effects are empty between turns.
 type effects struct {
@@ -257,10 +258,35 @@ func (e *effects) apply(s *shard, g *grain, changed bool, before int) (behind *l
 	return behind
 }
 
-// encode ends the steps that have run on a copy of g, and moves their effects into the stored form. The
-// copy itself is left to encodeState, because only a hold needs it encoded.
-func (e *effects) encode(s *shard, g *grain, changed bool, into *storev1.Effects) error {
-	defer e.discard()
+// exchange swaps the effects with others, which have a Turn of their own.
+func (e *effects) exchange(other *effects) {
+	t, u := e.turn, other.turn
+	t.Sent, u.Sent = u.Sent, t.Sent
+	t.Info, u.Info = u.Info, t.Info
+	t.Finished, u.Finished = u.Finished, t.Finished
+	e.woken, other.woken = other.woken, e.woken
+	e.marks, other.marks = other.marks, e.marks
+	e.indexEntries, other.indexEntries = other.indexEntries, e.indexEntries
+	entries := e.entries
+	e.useEntries(other.entries)
+	other.useEntries(entries)
+}
+
+// estimate returns roughly the size of the stored form, without the state.
+func (e *effects) estimate() int {
+	bytes := e.entryBytes()
+	if e.indexEntries.computed {
+		bytes += len(e.indexEntries.found.Entries)
+	}
+	for i := range e.turn.Sent {
+		m := &e.turn.Sent[i]
+		bytes += recordOverhead + len(m.Key) + len(m.Request) + m.Size + len(m.Info)
+	}
+	return bytes
+}
+
+// encode writes the effects in their stored form, and leaves them as they are. The state is left to encodeState.
+func (e *effects) encode(changed bool, into *storev1.Effects) error {
 	into.Changed = changed
 	if e.marks != nil {
 		into.Guards = record.AppendMarks(nil, e.marks)
@@ -282,9 +308,6 @@ func (e *effects) encode(s *shard, g *grain, changed bool, into *storev1.Effects
 	if len(e.turn.Sent) > 0 {
 		into.Info = e.turn.Info.Inherited().Append(nil)
 	}
-	// Wake-ups need not wait for the decision, because a woken call checks the state again. Only locks
-	// wake calls by name. They are never held, so that call runs after the deciding turn.
-	s.waits.wakeUp(g, e.woken)
 	return nil
 }
 

@@ -23,9 +23,10 @@ var turnInputs = []string{
 
 // unstoredEffects lists the methods that have nothing to do for an effect, with the reasons.
 var unstoredEffects = map[string]string{
-	"encode Finished": "the copy of the state is never undone, and discard frees the data",
+	"encode Finished": "a hold is never undone, and discard frees the data",
 	"decode Finished": "no handler has run",
-	"decode woken":    "encode has already woken the calls",
+	"encode woken":    "only locks wake calls by name, and they are never held",
+	"decode woken":    "as for encode",
 }
 
 // TestEveryEffectIsOnEveryPath fails if a new field of effects, of Turn or of the stored effects is missing
@@ -44,7 +45,7 @@ func TestEveryEffectIsOnEveryPath(t *testing.T) {
 			inMemory = append(inMemory, name)
 		}
 	}
-	for _, method := range []string{"empty", "discard", "apply", "encode", "decode"} {
+	for _, method := range []string{"empty", "discard", "apply", "exchange", "encode", "decode"} {
 		used := functions.selectors(method)
 		for _, effect := range inMemory {
 			exempt := unstoredEffects[method+" "+effect] != ""

@@ -31,7 +31,7 @@ type holdCall struct {
 	request  *quernv1.HoldRequest
 	response *quernv1.HoldResponse
 	userCode bool // the request runs handlers of a user-defined kind
-	// steps and results belong to the latest capture.
+	// steps and results belong to the latest run of the steps.
 	steps   []Step
 	results *quernv1.TransactionServiceCommitResponse
 }
@@ -130,7 +130,8 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 	s, in := hs.shard, hc.request.GetPrepare()
 	if c.finished {
 		if !hs.awaitLoad(g, c, false, true) {
-			hs.captured(g, c, s.transactions.finishOffShard(g, c), hc)
+			k, stored := s.transactions.finishOffShard(g, c)
+			hs.answerPrepare(g, c, k, stored, hc)
 		}
 		return
 	}
@@ -158,12 +159,16 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 	if !s.admission.admitCall(&admissionRequest{at: atSteps, call: c, steps: hc.steps}) {
 		return
 	}
-	s.transactions.capture(g, c, k)
+	var stored *storev1.Effects
+	s.transactions.runSteps(g, c, k)
+	if k.pending {
+		stored, k.err = s.transactions.endForHold(k)
+	}
 	if k.missed() {
 		k, _, _ = hs.compose(c, hc)
 		s.waits.beginSlow(g, c, s.transactions.newOffShard(g, c, k), openedMessage{})
 	} else {
-		hs.captured(g, c, k, hc)
+		hs.answerPrepare(g, c, k, stored, hc)
 	}
 	s.crashes.End()
 }
@@ -173,14 +178,14 @@ func (hs *holds) isHolder(g *grain, attempt *storev1.Attempt) bool {
 	return g.is(held) && hs.attemptOf(g).GetNumber() == attempt.GetNumber() && hs.attemptOf(g).GetHome() == attempt.GetHome()
 }
 
-// compose returns a new capture for the steps of a Prepare, and reports whether any step has a guard.
-func (hs *holds) compose(c *call, h *holdCall) (k *capture, guarded bool, err error) {
+// compose returns a new run of the steps of a Prepare, and reports whether any step has a guard.
+func (hs *holds) compose(c *call, h *holdCall) (k *stepRun, guarded bool, err error) {
 	rt, in := hs.shard.rt, h.request.GetPrepare()
 	h.results = new(quernv1.TransactionServiceCommitResponse)
 	if h.steps, err = rt.compose(rt.kinds[rt.catalog.Index(handles.KindTransaction)].composer, c.key, c.command, h.results); err != nil {
 		return nil, false, err
 	}
-	k = &capture{id: in.GetId(), stepIndexes: in.GetSteps(), steps: make([]*Step, len(h.steps))}
+	k = &stepRun{copies: true, identity: &kind.Identity{Of: in.GetId()}, stepIndexes: in.GetSteps(), steps: make([]*Step, len(h.steps))}
 	for i := range h.steps {
 		st := &h.steps[i]
 		if st.KindIndex != c.kindIndex || st.Key != c.key || len(k.stepIndexes) != len(h.steps) {
@@ -191,15 +196,15 @@ func (hs *holds) compose(c *call, h *holdCall) (k *capture, guarded bool, err er
 	return k, guarded, nil
 }
 
-// captured answers a Prepare whose steps have run. It stores a hold if they have succeeded, and reports their error
+// answerPrepare answers a Prepare whose steps have run. It stores a hold if they have succeeded, and reports their error
 // otherwise.
-func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
+func (hs *holds) answerPrepare(g *grain, c *call, k *stepRun, stored *storev1.Effects, hc *holdCall) {
 	s, out := hs.shard, hc.response
-	if k.err == errInboxUnread { //nolint:errorlint // refuseSend returns it bare
+	if k.lacksInbox() {
 		s.mail.awaitInbox(g, c)
 		return
 	}
-	h := &storev1.Hold{Number: s.numbers.next(), AtMs: s.now(), Attempt: hc.request.GetPrepare().GetAttempt(), Effects: &k.stored}
+	h := &storev1.Hold{Number: s.numbers.next(), AtMs: s.now(), Attempt: hc.request.GetPrepare().GetAttempt(), Effects: stored}
 	if c.finished {
 		h.Number = c.slow.number // a purge spares the messages that have arrived during the run
 		s.waits.leaveSlow(c.slow)
@@ -207,15 +212,13 @@ func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
 	var encoded []byte
 	err := k.err
 	if err == nil {
-		if err = encodeState(k.copy, &k.stored); err == nil {
-			encoded, err = proto.Marshal(h)
-		}
+		encoded, err = proto.Marshal(h)
 		if err != nil {
 			err = failure.Wrap(err, failure.HandlerFailed, "cannot encode the effects: %v", err)
 		}
 	}
 	if err == nil {
-		err = checkSizes(k.stored.SizeVT(), hc.results)
+		err = checkSizes(stored.SizeVT(), hc.results.SizeVT())
 	}
 	switch refusal, _ := err.(*failure.Error); {
 	case err == nil:
@@ -234,7 +237,7 @@ func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
 		out.Refusal = storedRefusal(refusal)
 		out.Step = k.stepIndexes[k.failed]
 	}
-	if in := hc.request.GetPrepare(); in.GetReceipt() != nil && (err != nil || slices.ContainsFunc(hc.steps, hasData)) {
+	if in := hc.request.GetPrepare(); in.GetReceipt() != nil && isKept(err) && (err != nil || slices.ContainsFunc(hc.steps, hasData)) {
 		of := in.GetReceipt()
 		receipt := record.NewReceipt(in.GetAttempt().GetHome(), of.GetIdempotencyKey(), of.GetRequestHash())
 		s.dedup.keepReceipt(g, &receipt, of.GetKeptFor())

@@ -76,7 +76,7 @@ func TestAuditNotices(t *testing.T) {
 		"timers.committing":     func() { s.timers.Put(new(commit.Buffer), record.TimerKey{Due: 1}) },
 		"sessions.openers":      func() { s.sessions.openers.add(&s.waiting, new(call)) },
 		"dedup.committing":      func() { s.dedup.committing = []*dedupEntry{{}} },
-		"transactions.running":  func() { s.transactions.running = new(capture) },
+		"transactions.running":  func() { s.transactions.running = new(stepRun) },
 		"transactions.loadWaiters": func() {
 			loadNow(s, s.decisions.Load)
 			s.transactions.loadWaiters.add(&s.waiting, new(call))

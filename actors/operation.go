@@ -212,10 +212,6 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	c.decoding = decoding
 	c.steps = steps
 	c.readOnly = op.ReadOnly
-	if steps != nil && !r.kinds.gathers(index) {
-		c.txn = r.newTransaction(op.Key, op.Command, steps)
-		c.userCode = c.txn.calls
-	}
 	if op.Session.ID != "" {
 		c.session, c.memo = op.Session, op.Memo
 	}
@@ -223,6 +219,10 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	c.command = op.Command
 	c.reply = op.Reply
 	c.info = op.Info
+	if steps != nil && !r.kinds.gathers(index) {
+		c.txn = r.newTransaction(c)
+		c.userCode = c.txn.calls
+	}
 	if keyed && c.userCode {
 		c.info = c.info.Observable()
 	}

@@ -52,7 +52,8 @@ func (h processorHost) cost(c *call) (cost time.Duration) {
 		return 0
 	}
 	if c.txn != nil {
-		for _, p := range c.txn.participants {
+		for i := range c.txn.participants {
+			p := &c.txn.participants[i]
 			if p.hold != 0 && node.Costly(p.kindIndex) { // it has already waited for a processor, and now holds grains
 				return 0
 			}

@@ -11,12 +11,12 @@ func (r *residents) mayChangeUnstored(g *grain, c *call) {
 	if c.runner != nil {
 		writes = c.runner.cmd.Method.Write
 	}
-	if writes && g.kind.grains.Get(g.key) == g { // the step of a transaction runs on a copy
+	if writes && g.kind.grains.Get(g.key) == g { // otherwise g is a copy; see transactions_steps.go
 		r.markWritten(g)
 	}
 }
 
-// adoptState gives a grain the state on which the steps of a transaction have run.
+// adoptState gives a grain the copy of its state on which the steps of a transaction have run.
 func (r *residents) adoptState(g *grain, state State) {
 	g.state = state
 	if g.kind.unstored {

@@ -25,15 +25,61 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// A Composer is a kind whose commands consist of operations on other grains, each of which is a Step. This file
-// splits such a command into steps, and loads their grains. If the Composer is a Gatherer, the steps are
-// independent, and this file also runs them. Otherwise they form a transaction:
+// This file tells how transactions work, and takes each to its turns. A transaction is one call whose steps run on several
+// grains, its participants. The shard of its key is its home. All callers take the same path:
 //
-//   - transactions_turn.go decides it, in one turn of its home, which is the shard of its key.
-//   - transactions_capture.go runs its steps on copies of the states.
-//   - transactions_fetch.go reads the entries that they have missed.
-//   - transactions_joint.go and transactions_borrow.go include other shards of this node in that turn.
-//   - transactions_attempt.go and holds.go reach all other grains, by two-phase commit.
+//	compose ─► accept ─► turn ─┬─ borrow the node's other shards ─┬─► runAll ─► decide ─┬─► apply ─► gate ─► reply
+//	             ▲             └─ prepare: a hold at each other   │                     └─► undo ──► gate ─► refusal
+//	             │                grain, after one commit there ──┘
+//	             └──── after each wait: for a load, a shard, a grain, entries or a reply
+//
+// The last turn decides. It runs the steps of all participants that have no hold, in place, and leaves their effects pending.
+// It then applies them all, or undoes them all. A turn never blocks. If anything is missing, it undoes its steps and gives
+// back its shards, and the call gets another turn later. So a handler may run more than once.
+//
+// # Why a transaction is atomic
+//
+// In memory, the invariant is that no effects are pending between turns. The deciding turn is the only runner of all its
+// shards, so no call, message or commit can come between two of its steps. Each way out of that turn passes
+// transaction.undo or transactions.commit, even if a handler ends its goroutine or never returns.
+//
+// In the store, the invariant is that one atomic write decides. A commit starts between turns and takes all changes of its
+// shard, so the home's next commit has its grains and the stored result together. The other grains depend on that commit
+// in one of two ways:
+//
+//   - The next commits of the borrowed shards form a joint with it, which the store writes all or none. A shard that was
+//     only read joins too: its part proves its epoch, and fails with the commit in flight, whose state the steps may have seen.
+//   - A held grain has stored its effects beforehand, beside its old state, and runs nothing until it knows the outcome.
+//     The home's commit has a decision that lists the holds. They are applied once that is durable, which runs none of the
+//     program's code, and so cannot fail. The home forgets the decision when all have confirmed that durably.
+//
+// No record says that an attempt has aborted. A hold that hears nothing asks its home, which answers "abort" if it knows neither
+// a decision nor a running attempt. That answer stays true, because an attempt can decide only in the activation that began it.
+//
+// # Why it is strictly serializable, and applied once
+//
+// At the deciding turn, each participant is either in that turn or held, so the transaction takes effect at that moment. Its
+// reply waits for the home's commit. From then on, each grain has the effects or is still held, and even a read waits for a hold.
+// Whatever reads the store without a turn must therefore wait for a hold too, or look into it; see internal/record/holds.go.
+//
+// Each turn first looks for a stored result, and the deciding turn stores it with the effects. So of all tries that reach the
+// home, only one commits. A refusal has no effects. Unless an idempotency key stores it, it needs no commit, and waits only
+// until the states that it has seen are durable.
+//
+// # The other files
+//
+//	transactions_turn.go      the turns of the home
+//	transactions_steps.go     the steps on one grain, and their pending effects
+//	transactions_refusal.go   refusals, and the verdicts of their calls
+//	transactions_receipts.go  how a purge reaches the stored result
+//	transactions_joint.go     borrowed shards, and when holds are used instead; transactions_borrow.go waits for them
+//	transactions_fetch.go     reads of the entries that steps have missed
+//	transactions_attempt.go   the home's side of holds, without deadlocks; package txn has its decisions and queues
+//	holds*.go                 the participant's side; also transactions_offshard.go
+//	transactions_batch.go     the transactions of a batch, which share a goroutine
+//
+// The commands of any Composer consist of steps. Those of a Gatherer, which is an import, are independent, and this file runs them
+// one by one; see transactions_import.go.
 
 // grainOf returns the grain that transactions.accept last found for a step, or nil if no grain was
 // found.
@@ -47,10 +93,11 @@ func grainOf(st *Step) *grain {
 type transactions struct {
 	part
 	items []*grain // the grains of the running call
-	// running is the capture whose handler is running, and step is the index of that handler's step.
-	// Invariant: running is nil between turns.
-	running *capture
-	step    int
+	// running is the run whose handler is running, and step is the index of that handler's step. pending is the run
+	// whose effects are in the shard's. Invariant: both runs are nil between turns.
+	running, pending *stepRun
+	step             int
+	spare            []*asideEffects
 	// alone is the grain of the independent operation whose handler is running.
 	// Invariant: alone is nil between turns.
 	alone *grain
@@ -71,7 +118,7 @@ type transactions struct {
 }
 
 func (tx *transactions) audit(a *audit) {
-	a.require("transactions.running", tx.running == nil && tx.alone == nil)
+	a.require("transactions.running", tx.running == nil && tx.pending == nil && tx.alone == nil)
 	a.require("transactions.loadWaiters", !tx.shard.decisions.Loaded() || tx.loadWaiters.len() == 0)
 	a.waiting += tx.loadWaiters.len()
 }
@@ -83,8 +130,6 @@ func (r *Runtime) compose(of Composer, key string, command, reply proto.Message)
 		return nil, err
 	}
 	_, each := of.(Gatherer)
-	count := uint32(len(r.shards))
-	shard := keyspace.Shard(key, count)
 	for i := range steps {
 		st := &steps[i]
 		err := keyspace.Check(st.Key)
@@ -98,11 +143,11 @@ func (r *Runtime) compose(of Composer, key string, command, reply proto.Message)
 		st.KindIndex = r.catalog.Index(st.Kind)
 		switch {
 		case err != nil:
-		case each && keyspace.Shard(st.Key, count) != shard:
+		case each && r.shardOf(st.Key) != r.shardOf(key):
 			return nil, failure.New(failure.InvalidField, "keys %q and %q are in different shards", st.Key, key)
 		case st.KindIndex < 0 || (r.kinds[st.KindIndex].composer != nil && st.Imported == nil) || (st.Call != nil && !r.kinds[st.KindIndex].userCode):
 			err = r.catalog.Unknown(st.Kind)
-		case !each && r.isApart(st.Key, key, shard) && !r.mayPrepare(command, st.KindIndex):
+		case !each && !r.mayPrepare(command, st.KindIndex) && r.isApart(st.Key, key):
 			err = failure.New(failure.CrossShard, "the %s %q is not in the shard of %q; give them the same tag in braces, or use a guard", st.Kind, st.Key, key)
 		}
 		if err != nil {
@@ -144,6 +189,9 @@ func (tx *transactions) accept(c *call) {
 	s := tx.shard
 	if !s.suspects.decodeSteps(c) || tx.awaitsImport(c) {
 		return
+	}
+	if t := c.txn; t != nil && t.hasRun && t.provenRefusal == nil {
+		c.rewind(s.rt)
 	}
 	for i := range c.steps {
 		if !c.txn.elsewhere(i) && s.residents.memoryFull(c.steps[i].KindIndex, c.steps[i].Key) {
@@ -249,11 +297,11 @@ func (tx *transactions) handleAlone(g *grain, c *call, command, reply proto.Mess
 }
 
 // abandon ends the step or the independent operation whose handler does not return. It returns the grain
-// on which that handler runs, which is a copy for a step. It returns nil if no such handler is running.
+// on which that handler runs, which may be a copy. It returns nil if no such handler is running.
 func (tx *transactions) abandon() *grain {
 	g := tx.alone
 	if tx.running != nil {
-		g = tx.running.copy
+		g = tx.running.target
 	}
 	tx.running = nil
 	tx.alone = nil
@@ -272,7 +320,7 @@ func (tx *transactions) stepFlags(c *call) (flags grainFlags) {
 	if flags&dirty != 0 { // even if the transaction only read the dirty state
 		s.gate.requireAll()
 	}
-	if c.client != nil {
+	if c.numbered {
 		flags |= c.client.flags
 	}
 	return flags
@@ -297,11 +345,15 @@ func (tx *transactions) skipUnreadable(g *grain, q *waitQueue, err error) {
 // as a single call. These happen outside the step's turn.
 
 // isApart reports whether a key counts as outside the shard of a transaction's home.
-func (r *Runtime) isApart(key, home string, shard uint32) bool {
+func (r *Runtime) isApart(key, home string) bool {
 	if r.cfg.TagsApart {
 		return keyspace.Tag(key) != keyspace.Tag(home)
 	}
-	return keyspace.Shard(key, uint32(len(r.shards))) != shard
+	return r.shardOf(key) != r.shardOf(home)
+}
+
+func (r *Runtime) shardOf(key string) *shard {
+	return r.shards[keyspace.Shard(key, uint32(len(r.shards)))]
 }
 
 func isCall(st Step) bool { return st.Call != nil }
@@ -435,8 +487,8 @@ func (tx *transactions) awaitDecisions(c *call) bool {
 	return true
 }
 
-// decide ends a transaction's attempt with a decision, which joins the next commit.
-func (tx *transactions) decide(t *transaction) {
+// recordDecision ends a transaction's attempt with a decision, which joins the next commit.
+func (tx *transactions) recordDecision(t *transaction) {
 	s := tx.shard
 	d := &storev1.Decision{Attempt: t.attempt}
 	d.Holds = t.endAttempt()
@@ -469,94 +521,4 @@ func (tx *transactions) reset() {
 	tx.running = nil
 	tx.endAttempts(o.deferCall)
 	o.deferAll(&tx.loadWaiters)
-}
-
-// The home stores a transaction's result for retries, and that result has data of the participants. Each of them
-// keeps a receipt, which points to the result, so that a purge of the participant can erase it; see dedup_purge.go.
-
-// receipt returns the name of the result that a transaction stores, or nil if it has no idempotency key.
-func (c *call) receipt() *quernv1.HoldReceipt {
-	if c.idempotencyKey == "" {
-		return nil
-	}
-	return &quernv1.HoldReceipt{IdempotencyKey: c.idempotencyKey, RequestHash: c.hash.Stored().Released, KeptFor: c.keptFor}
-}
-
-// hasData reports whether a step that has run adds anything about its grain to the stored result, which has
-// the reply and a hash of the request.
-func hasData(st Step) bool {
-	command, _ := st.Command.(*quernv1.GrainCommand)
-	isData := func(s string) bool { return s != "" && s != "{}" && s != "null" }
-	return isData(view(command.GetRequest())) || isData(view(st.Call.GetReply())) || isData(st.Call.GetJson())
-}
-
-// keepReceipts stores receipts at the participants that have no holds. It must run before their effects are
-// applied, which may include a purge.
-func (tx *transactions) keepReceipts(c *call, refused bool) {
-	s := tx.shard
-	receipt := record.NewReceipt(c.key, c.idempotencyKey, c.hash.Stored().Released)
-	for _, p := range c.txn.participants {
-		if p.prepares || !s.rt.kinds[p.kindIndex].userCode {
-			continue
-		}
-		if refused || slices.ContainsFunc(p.steps, func(i uint32) bool { return hasData(c.steps[i]) }) {
-			p.shard.dedup.keepReceipt(p.grain(c), &receipt, c.keptFor)
-			s.gate.requireAll()
-		}
-	}
-}
-
-// noteUnmatchedReceipt records that a purge has asked for a result that this shard does not have, or not yet.
-func (tx *transactions) noteUnmatchedReceipt() { tx.unmatchedReceipts++ }
-
-// mayLackReceipt reports whether a purge may have used up a receipt of a refused transaction. Unlike a hold, a
-// refusal does not keep its grain from being purged before the home has stored the result. No later purge would
-// find that result, so the transaction must ask its grains again.
-func (tx *transactions) mayLackReceipt(t *transaction) bool {
-	return t.refusal != nil && (t.home != tx || t.unmatchedReceipts != tx.unmatchedReceipts)
-}
-
-// prepareReplay reports whether a repeat has to wait for its grains before it gets the stored result. They must record
-// its later fencing tokens. Their purges must have reached the result, because a purge is acknowledged before that,
-// and so is a transaction whose hold will purge.
-func (tx *transactions) prepareReplay(own *grain, c *call) (waits bool) {
-	s, t := tx.shard, c.txn
-	r, found := s.dedup.resultFor(own, c)
-	if !found {
-		return false
-	}
-	ops := tx.fenceRequests(c, &r)
-	for _, p := range t.participants {
-		if s.rt.kinds[p.kindIndex].userCode {
-			ops = append(ops, txn.AwaitPurgeRequest(p.id.Kind, p.id.Key))
-		}
-	}
-	if len(ops) == 0 {
-		return false
-	}
-	t.abort()
-	tx.beginAttempt(t)
-	attempt := t.suspend()
-	s.activation.inBackground(time.Duration(t.deadline)-time.Since(clockOrigin), func(ctx context.Context) func() {
-		s.rt.sendHolds(ctx, ops)
-		return func() {
-			if t.attempt == attempt {
-				tx.replayPrepared(c, ops)
-			}
-		}
-	})
-	return true
-}
-
-// replayPrepared continues a repeat with the replies of its grains.
-func (tx *transactions) replayPrepared(c *call, ops []*handles.Operation) {
-	c.txn.abort()
-	for _, o := range ops {
-		if o.Err != nil {
-			c.complete(failure.New(failure.Overloaded, "the transaction has run before, but its result is withheld until %s has replied: %v", o.Key, o.Err).After(time.Second))
-			return
-		}
-	}
-	c.txn.mayReplay = true
-	tx.shard.box.ready.push(c)
 }

@@ -89,21 +89,38 @@ func (tx *transactions) awaitShards(c *call, busy *shard) {
 
 // borrowAll waits for all shards of the transaction, and then continues it.
 func (w *borrowWait) borrowAll(first *shard) {
-	t := w.txn
-	wanted := []*shard{first}
-	if first != t.homeShard {
-		wanted = append(wanted, t.homeShard)
-	}
-	for i := range t.participants {
-		if o := t.participants[i].shard; !slices.Contains(wanted, o) {
-			wanted = append(wanted, o)
-		}
-	}
+	wanted := w.txn.shards(make([]*shard, 0, 4), first)
 	if err := w.acquire(wanted); err != nil {
 		w.fail(err)
 		return
 	}
 	w.resume(wanted)
+}
+
+// shards appends the shards of the deciding turn to an empty list, beginning with the given one. No participant may
+// prepare. Any goroutine may call it.
+func (t *transaction) shards(list []*shard, first *shard) []*shard {
+	list = append(list, first)
+	if first != t.homeShard {
+		list = append(list, t.homeShard)
+	}
+	for i := range t.participants {
+		if o := t.participants[i].shard; !slices.Contains(list, o) {
+			list = append(list, o)
+		}
+	}
+	return list
+}
+
+// enterAll enters all or none of some shards. It returns one that is busy, or nil.
+func enterAll(shards []*shard) (busy *shard) {
+	for i, o := range shards {
+		if !o.box.enter() {
+			giveBackAll(shards[:i])
+			return o
+		}
+	}
+	return nil
 }
 
 // acquire borrows all or none of some shards, of which the first is busy. Its error is errNoJoint or overload.ErrShed.
@@ -119,14 +136,10 @@ func (w *borrowWait) acquire(wanted []*shard) error {
 		if !first.borrow(time.Now().Add(borrowTimeout), rt.life.ctx.Done()) {
 			return errNoJoint
 		}
-		got := 1
-		for got < len(wanted) && wanted[got].box.enter() {
-			got++
-		}
-		if got == len(wanted) {
+		if enterAll(wanted[1:]) == nil {
 			return nil
 		}
-		giveBackAll(wanted[:got])
+		wanted[0].giveBack()
 	}
 	return rt.queueForAll(wanted)
 }
@@ -247,6 +260,18 @@ func (w *borrowWait) resume(shards []*shard) {
 		return
 	}
 	t.abort()
+	t.runOn(shards, func(c *call) {
+		if w.cost > 0 && !home.admission.admitCall(&admissionRequest{at: atBorrowed, call: c}) {
+			return
+		}
+		c.granted = true // if it waited for a processor again, it would lose the borrowed shards
+		home.handle(c)
+	})
+}
+
+// runOn runs a turn of the call on a goroutine that runs the given shards, which include the home. It gives them back.
+func (t *transaction) runOn(shards []*shard, turn func(*call)) {
+	home := t.homeShard
 	for _, o := range shards {
 		if o != home {
 			t.addBorrowed(o)
@@ -255,14 +280,7 @@ func (w *borrowWait) resume(shards []*shard) {
 	finished := false
 	defer home.box.unwind(&finished)
 	home.clock.begin()
-	t.withBorrowed(home, func() {
-		c := t.call
-		if w.cost > 0 && !home.admission.admitCall(&admissionRequest{at: atBorrowed, call: c}) {
-			return
-		}
-		c.granted = true // if it waited for a processor again, it would lose the borrowed shards
-		home.handle(c)
-	})
+	t.withBorrowed(home, func() { turn(t.call) })
 	finished = true
 	home.giveBack()
 }

@@ -47,33 +47,35 @@ type pageRead struct {
 	owner *activation
 }
 
-// findMisses captures the remaining grains that have entries, so that one fetch can serve them all.
-func (t *transaction) findMisses(c *call, captures []capture) {
+// findMisses runs the steps of the remaining grains that have entries, so that one fetch can serve them all.
+func (t *transaction) findMisses(c *call) {
 	for i := range t.participants {
 		if p := &t.participants[i]; !p.prepares && p.grain(c).collections().HasEntries() {
-			p.captureOnce(c, &captures[i])
+			p.runOnce(c)
 		}
 	}
 }
 
-// missesAgain captures the participants that have missed in the last turn, and reports whether any still does. They
-// go first, so that the other handlers do not run once for each fetch.
-func (t *transaction) missesAgain(c *call, captures []capture) (missed bool) {
+// missesAgain runs the steps of the participants that have missed in the last turn, and reports whether any still does.
+// They go first, so that the other handlers do not run once for each fetch.
+func (t *transaction) missesAgain(c *call) (missed bool) {
 	for i := range t.participants {
 		if p := &t.participants[i]; p.missed && !p.prepares {
-			p.captureOnce(c, &captures[i])
-			missed = missed || captures[i].missed()
+			p.runOnce(c)
+			missed = missed || p.run.missed()
 		}
 	}
 	return missed
 }
 
-// awaitEntries gives a call another turn, because some of its captures have missed.
-func (tx *transactions) awaitEntries(c *call, captures []capture) {
-	s, t := tx.shard, c.txn
+// awaitEntries undoes the steps and gives a call another turn, because some of them have missed.
+func (tx *transactions) awaitEntries(c *call) {
+	t := c.txn
+	t.undo()
 	fetchable := true
-	for i := range captures {
-		p, k := &t.participants[i], &captures[i]
+	for i := range t.participants {
+		p := &t.participants[i]
+		k := &p.run
 		p.missed = k.missed()
 		switch {
 		case !k.missed():
@@ -88,7 +90,7 @@ func (tx *transactions) awaitEntries(c *call, captures []capture) {
 		p.lastMiss = k.miss
 	}
 	if fetchable && tx.mayFetch(t) {
-		tx.fetch(c, captures)
+		tx.fetch(c)
 		return
 	}
 	for i := range t.participants {
@@ -96,7 +98,6 @@ func (tx *transactions) awaitEntries(c *call, captures []capture) {
 			p.prepares = true
 		}
 	}
-	c.rewind(s.rt)
 	tx.retryWithHolds(c)
 }
 
@@ -117,17 +118,16 @@ func (t *transaction) fetchTimeout() time.Duration {
 	return left
 }
 
-// fetch suspends a call until the pages that its captures have missed have been read.
-func (tx *transactions) fetch(c *call, captures []capture) {
+// fetch suspends a call until the pages that its steps have missed have been read.
+func (tx *transactions) fetch(c *call) {
 	s, t := tx.shard, c.txn
 	var reads []pageRead
-	for i := range captures {
+	for i := range t.participants {
 		if p := &t.participants[i]; p.missed {
 			fork := p.shard.collections.fork(s.rt.life.ctx, p.grain(c), false)
-			reads = append(reads, pageRead{miss: captures[i].miss, fork: fork, owner: p.shard.activation})
+			reads = append(reads, pageRead{miss: p.run.miss, fork: fork, owner: p.shard.activation})
 		}
 	}
-	c.rewind(s.rt)
 	s.counts.fetches.Add(1)
 	t.fetches.count++
 	// The transaction has had all its grains, so it is not starving. Slow handlers still count, because it could

@@ -5,13 +5,14 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/collection"
 	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// offShard repeats a hold's capture whose handler needed an entry that was not cached. It runs like any
+// offShard repeats the steps of a hold whose handler needed an entry that was not cached. It runs like any
 // other kind.Rerun: off the shard, while its grain is busy, and with entries that are read from the store. It
 // shares nothing with the shard's turns.
 type offShard struct {
-	*capture
+	*stepRun
 
 	turn    Turn
 	effects effects
@@ -21,15 +22,15 @@ type offShard struct {
 }
 
 // newOffShard returns a run of the steps of k, which has just been created.
-func (tx *transactions) newOffShard(g *grain, c *call, k *capture) *offShard {
+func (tx *transactions) newOffShard(g *grain, c *call, k *stepRun) *offShard {
 	s := tx.shard
-	o := &offShard{capture: k, lists: g.is(listed)}
+	o := &offShard{stepRun: k, lists: g.is(listed)}
 	o.effects.turn = &o.turn
 	tx.checkSteps(g, c, k, &o.effects)
 	if len(k.steps) > 0 && k.copyState(g, 0) {
 		of := g.kind.kind
-		k.copy.kind = &kindGrains{kind: of, undo: of.New(), undoes: g.kind.undoes, sized: g.kind.sized}
-		k.copy.extra = nil
+		k.target.kind = &kindGrains{kind: of, undo: of.New(), undoes: g.kind.undoes, sized: g.kind.sized}
+		k.target.extra = nil
 	}
 	o.turn = s.turnArg.Detached()
 	o.turn.Enter(g.key)
@@ -41,7 +42,7 @@ func (tx *transactions) newOffShard(g *grain, c *call, k *capture) *offShard {
 func (o *offShard) Error() string { return "actors: a transaction has to wait for entries" }
 
 // State implements kind.Rerun.
-func (o *offShard) State() State { return o.copy.state }
+func (o *offShard) State() State { return o.target.state }
 
 // Run implements kind.Slow.
 func (o *offShard) Run(_ context.Context, run *kind.SlowRun) {
@@ -50,28 +51,31 @@ func (o *offShard) Run(_ context.Context, run *kind.SlowRun) {
 	for i := 0; i < len(o.steps); i++ { // a failure shortens the slice
 		st := o.steps[i]
 		o.introduce(&o.turn, i)
-		o.effects.begin(o.copy)
-		changed, err := o.effects.run(o.copy, st.Command, st.Reply, o.lists)
+		o.effects.begin(o.target)
+		changed, err := o.effects.run(o.target, st.Command, st.Reply, o.lists)
 		o.ran(i, changed, err)
 	}
 }
 
-// finishOffShard completes the capture of a call whose run has ended, and returns it. The grain's inbox
-// must be loaded.
-func (tx *transactions) finishOffShard(g *grain, c *call) *capture {
+// finishOffShard completes the steps of a call whose run has ended. It returns them, and their effects if they have
+// succeeded. The grain's inbox must be loaded.
+func (tx *transactions) finishOffShard(g *grain, c *call) (k *stepRun, stored *storev1.Effects) {
 	s := tx.shard
 	o, _ := c.slow.handler.(*offShard)
 	if c.slow.broken != nil {
-		return &capture{stepIndexes: o.stepIndexes, err: s.waits.slowFailed(g, c)}
+		return &stepRun{stepIndexes: o.stepIndexes, err: s.waits.slowFailed(g, c)}, nil
 	}
 	if o.err == nil && len(o.turn.Sent) > 0 {
 		if err := s.mail.refuseSend(g, &o.turn); err != nil {
-			return &capture{stepIndexes: o.stepIndexes, err: err}
+			return &stepRun{stepIndexes: o.stepIndexes, err: err}, nil
 		}
 	}
 	if !s.indexes.maintains(g) {
 		o.effects.discardIndexEntries()
 	}
-	tx.endCapture(g, o.capture, &o.effects)
-	return o.capture
+	if tx.endSteps(g, o.stepRun, &o.effects) {
+		stored, o.err = o.encode(&o.effects)
+		o.effects.discard()
+	}
+	return o.stepRun, stored
 }

@@ -4,25 +4,19 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/codec"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// A transaction is decided in one turn of its home, the deciding turn. That turn runs the steps of all participants
-// that have no hold on copies of their states (transactions_capture.go), and applies the effects only if all steps
-// have succeeded. Those participants are in the home, or in borrowed shards (transactions_joint.go).
-//
-// A commit starts between turns and takes all dirty states, so the store gets either all or none of those changes,
-// together with the stored result and the decision to commit the holds. The reply is sent once every state that the
-// steps have read or changed is durable.
+// This file has the turns of a transaction's home, the last of which decides it; see transactions.go.
 
 // turn lets a transaction advance. own is the grain that stores the result under the call's idempotency key,
 // or nil. Each turn looks for a stored result again, because a retry may have overtaken the call.
 func (tx *transactions) turn(own *grain, c *call) {
 	s, t := tx.shard, c.txn
 	c.epoch = s.ownership.epoch()
-	if t.call == nil {
+	if t.deadline == 0 {
 		tx.begin(c)
 	}
 	if own != nil && !t.mayReplay && tx.prepareReplay(own, c) {
@@ -32,6 +26,10 @@ func (tx *transactions) turn(own *grain, c *call) {
 		t.abort()
 		return
 	}
+	if t.provenRefusal != nil {
+		tx.answerRefusal(own, c, t.provenRefusal, 0)
+		return
+	}
 	if tx.refuseInvalid(own, c) {
 		return
 	}
@@ -39,19 +37,17 @@ func (tx *transactions) turn(own *grain, c *call) {
 		return
 	}
 	if own != nil && tx.mayLackReceipt(t) {
-		t.refusal = nil
+		t.forgetRefusal()
 	}
-	if t.refusal == nil {
-		if tx.conflicts(c) {
-			return
+	if t.refusal.err == nil && tx.conflicts(c) {
+		return
+	}
+	if participants := t.nextToPrepare(); len(participants) > 0 {
+		if s.rt.holdsAll() { // in a test world, the same transaction must always take the same commits
+			participants = participants[:1]
 		}
-		if participants := t.nextToPrepare(); len(participants) > 0 {
-			if s.rt.holdsAll() { // in a test world, the same transaction must always take the same commits
-				participants = participants[:1]
-			}
-			tx.prepare(c, participants)
-			return
-		}
+		tx.prepare(c, participants)
+		return
 	}
 	t.withBorrowed(s, func() {
 		asks := s.checksActive() && (t.borrows() || c.callsInHome())
@@ -62,8 +58,8 @@ func (tx *transactions) turn(own *grain, c *call) {
 			s.crashes.Retry()
 			return
 		}
-		tx.decidingTurn(own, c)
-		if t.suspended { // the handlers have yet to show that they can reach their ends
+		first, complete := tx.runAll(c)
+		if decided := complete && tx.decide(own, c, first); !decided && t.suspended { // the handlers will run again
 			s.crashes.Retry()
 		} else {
 			s.crashes.End()
@@ -99,141 +95,190 @@ func (c *call) callsInHome() bool {
 	return false
 }
 
-// begin gives a transaction its start time, its deadline and its ID.
+// begin gives a transaction its start time, its deadline and its identity.
 func (tx *transactions) begin(c *call) {
 	s, t := tx.shard, c.txn
-	t.call, t.began = c, s.now()
+	t.began = s.now()
 	t.deadline = host.Earlier(c.deadline, int64(time.Since(clockOrigin)+transactionLimit))
 	if t.calls {
-		of := c.identify()
-		if of.Of == "" {
-			of = s.numbers.newIdentity()
+		t.identity = c.identify()
+		if t.identity.Of == "" {
+			t.identity = s.numbers.newIdentity()
 		}
-		t.id = of.ID(s.turnArg.Cluster(), handles.KindTransaction, c.key)
+		t.identity.Home = c.key
 	}
-}
-
-// decidingTurn commits or refuses a transaction. All participants that prepare have holds, unless one has refused.
-func (tx *transactions) decidingTurn(own *grain, c *call) {
-	s, t := tx.shard, c.txn
-	captures := make([]capture, len(t.participants))
-	first, complete := tx.captureAll(c, captures)
-	if !complete {
-		return
-	}
-	if t.borrows() && !t.joined && !tx.join(c) {
-		c.rewind(s.rt)
-		return
-	}
-	var err error
-	if first.err != nil {
-		err = blame(c.steps, int(first.step), first.err)
-		if isTokenRefusal(&c.steps[first.step], first.err) {
-			err = s.guards.blameToken(err)
-		}
-	} else {
-		size := effectBytes(captures)
-		if size > maxEffectBytes && t.borrows() { // each hold has a limit of its own
-			c.rewind(s.rt)
-			tx.retryWithHolds(c)
-			return
-		}
-		t.gatherResults(c)
-		err = checkSizes(size, c.reply)
-	}
-	s.counts.turns.Add(uint64(len(c.steps)))
-	if !first.transient {
-		_, err = s.keepResult(own, c, false, err)
-		if own != nil && t.calls && isKept(err) {
-			tx.keepReceipts(c, err != nil)
-		}
-	}
-	c.wrote = c.idempotencyKey != "" || c.client != nil
-	var flags grainFlags
-	if err == nil {
-		flags = tx.commit(c, captures)
-	}
-	if t.borrows() { // the home's next commit stands for those of all shards
-		flags = dirty
-	}
-	t.abort()
-	s.gate.answer(own, flags|tx.stepFlags(c), c, err)
 }
 
 // stepError is the failure of one step. The zero value means that no step has failed.
 type stepError struct {
 	step      uint32 // the index among all steps
 	err       error
-	transient bool // see capture.transient
+	transient bool // see stepRun.transient
 }
 
-// captureAll runs the steps of the participants that do not prepare, and returns the earliest failure. If a step
-// needs data from the store, it arranges for another turn, and returns false.
-func (tx *transactions) captureAll(c *call, captures []capture) (first stepError, complete bool) {
+// failure returns the error of a run that has failed.
+func (k *stepRun) failure() stepError {
+	return stepError{step: k.stepIndexes[k.failed], err: k.err, transient: k.transient}
+}
+
+// runAll runs the steps of the participants that do not prepare, and returns the earliest failure. If a step
+// needs data from the store, it undoes all steps, arranges for another turn, and returns false.
+func (tx *transactions) runAll(c *call) (first stepError, complete bool) {
 	t := c.txn
-	first = stepError{step: t.refusedStep, err: t.refusal}
-	if first.err == nil && t.missesAgain(c, captures) {
-		tx.awaitEntries(c, captures)
+	for i := range t.participants {
+		if k := &t.participants[i].run; k.stepIndexes != nil {
+			*k = stepRun{}
+		}
+	}
+	t.hasRun = true
+	first = t.refusal
+	if first.err == nil && t.missesAgain(c) {
+		tx.awaitEntries(c)
 		return first, false
 	}
 	for i := range t.participants {
-		p, k := &t.participants[i], &captures[i]
-		if p.prepares || (first.err != nil && (p.steps[0] > first.step || p.grain(c).is(held|busy))) {
+		p := &t.participants[i]
+		if p.prepares || (first.err != nil && (!first.needsVerdictOf(p.steps[0]) || p.grain(c).is(held|busy))) {
 			continue
 		}
-		p.captureOnce(c, k)
-		switch {
+		p.runOnce(c)
+		// Unless a hold has been refused, a verdict is worth a read of the store.
+		worthReads := first.err == nil || (t.refusal.err == nil && isNotNow(first.err))
+		switch k := &p.run; {
 		case k.err == nil:
-		case first.err != nil && (k.missed() || k.failedStep() > first.step):
-		case k.err == errInboxUnread: //nolint:errorlint // refuseSend returns it bare
-			tx.awaitInbox(c, p, p.grain(c))
-			return first, false
-		case k.missed():
+		case k.missed() && worthReads:
 			if k.miss != nil {
-				t.findMisses(c, captures)
+				t.findMisses(c)
 			}
-			tx.awaitEntries(c, captures)
+			tx.awaitEntries(c)
 			return first, false
-		default:
-			first = stepError{step: k.failedStep(), err: k.err, transient: k.transient}
+		case k.lacksInbox() && (worthReads || k.failure().step <= first.step):
+			tx.awaitInbox(c, p)
+			return first, false
+		case first.err == nil || (!k.missed() && k.failure().step <= first.step):
+			first = k.failure()
 		}
 	}
 	return first, true
 }
 
-// captureOnce runs the participant's steps, unless they have already run in this turn.
-func (p *participant) captureOnce(c *call, k *capture) {
+// runOnce runs the participant's steps, unless they have already run in this turn.
+func (p *participant) runOnce(c *call) {
+	k := &p.run
 	if k.stepIndexes != nil {
 		return
 	}
-	k.id = c.txn.id
+	k.identity = &c.txn.identity
 	k.stepIndexes = p.steps
 	k.steps = k.firstStep[:0]
 	for _, step := range p.steps {
 		k.steps = append(k.steps, &c.steps[step])
 	}
-	p.shard.transactions.capture(p.grain(c), c, k)
+	p.shard.transactions.runSteps(p.grain(c), c, k)
 }
 
-// awaitInbox gives a call another turn once the inbox of a participant's grain has been read.
-func (tx *transactions) awaitInbox(c *call, p *participant, g *grain) {
+// undo undoes the steps whose effects are pending. The caller must run all their shards.
+func (t *transaction) undo() {
+	for i := range t.participants {
+		if p := &t.participants[i]; p.run.pending {
+			p.shard.transactions.undoSteps(&p.run)
+		}
+	}
+}
+
+// awaitInbox undoes the steps, and gives a call another turn once the inbox of a participant's grain has been read.
+func (tx *transactions) awaitInbox(c *call, p *participant) {
+	c.txn.undo()
 	if !p.borrowed {
-		tx.shard.mail.awaitInbox(g, c)
+		tx.shard.mail.awaitInbox(p.grain(c), c)
 		return
 	}
 	p.sends = true
-	c.rewind(tx.shard.rt)
 	tx.awaitGrain(c, p)
 }
 
-// failedStep returns the index, among all steps of the transaction, of the step that has failed.
-func (k *capture) failedStep() uint32 { return k.stepIndexes[k.failed] }
+// decide commits or refuses a transaction whose steps have run, or arranges for another turn and returns false. All
+// participants that prepare have holds, unless one has refused. The last argument is the result of runAll.
+func (tx *transactions) decide(own *grain, c *call, first stepError) bool {
+	s, t := tx.shard, c.txn
+	var err error
+	replyBytes := 0
+	if first.err != nil {
+		err = tx.refusalOf(c, first)
+	} else {
+		effectBytes := t.effectBytes()
+		if effectBytes > maxEffectBytes && t.borrows() { // each hold has a limit of its own
+			t.undo()
+			tx.retryWithHolds(c)
+			return false
+		}
+		t.gatherResults(c)
+		replyBytes = codec.Size(c.reply)
+		err = checkSizes(effectBytes, replyBytes)
+		if err == nil && t.batched != nil && !t.batched.reserve(replyBytes) {
+			t.undo()
+			c.complete(errLeavesBatch)
+			return false
+		}
+	}
+	s.counts.turns.Add(uint64(len(c.steps)))
+	if err != nil && (own == nil || !isKept(err) || first.transient) {
+		t.undo()
+		tx.refuseWithoutCommit(own, c, err, first.transient)
+		return true
+	}
+	if t.borrows() && !t.joined && !tx.join(c) {
+		return false
+	}
+
+	if err == nil && t.batched != nil {
+		t.batched.encodeReply(replyBytes)
+	}
+	_, err = s.keepResult(own, c, false, err)
+	if err != nil {
+		t.undo()
+	}
+	if own != nil && t.calls && isKept(err) {
+		tx.keepReceipts(c, err != nil)
+	}
+	c.wrote = c.idempotencyKey != "" || c.client != nil
+	var flags grainFlags
+	if err == nil {
+		flags = tx.commit(c)
+	}
+	if t.borrows() { // the home's next commit stands for those of all shards
+		flags = dirty
+	}
+	t.abort()
+	flags |= tx.stepFlags(c)
+	t.reusable = s.rt.gated && flags&dirty != 0 && err == nil && t.home == nil
+	s.gate.answer(own, flags, c, err)
+	return true
+}
+
+// effectBytes returns the size of the pending effects. It encodes them only if an estimate exceeds the limit.
+func (t *transaction) effectBytes() (bytes int) {
+	for i := range t.participants {
+		bytes += t.participants[i].run.bytes
+	}
+	if bytes <= maxEffectBytes {
+		return bytes
+	}
+	bytes = 0
+	for i := range t.participants {
+		if p := &t.participants[i]; p.run.pending {
+			bytes += p.shard.transactions.storedBytes(&p.run)
+		}
+	}
+	return bytes
+}
 
 // gatherResults puts the results of the holds into the call's reply.
 func (t *transaction) gatherResults(c *call) {
 	reply, _ := c.reply.(*quernv1.TransactionServiceCommitResponse)
 	conditions := len(c.steps) - len(reply.GetResults())
-	for _, p := range t.participants {
+	for at := range t.participants {
+		p := &t.participants[at]
 		operations := p.steps[len(p.steps)-len(p.results):]
 		for i, result := range p.results {
 			reply.Results[int(operations[i])-conditions] = result
@@ -241,19 +286,18 @@ func (t *transaction) gatherResults(c *call) {
 	}
 }
 
-// commit applies the captures to their grains, and records the decision to commit the holds. It returns the flag
+// commit applies the pending effects, and records the decision to commit the holds. It returns the flag
 // dirty if the reply must wait for a decision.
-func (tx *transactions) commit(c *call, captures []capture) (flags grainFlags) {
+func (tx *transactions) commit(c *call) (flags grainFlags) {
 	s, t := tx.shard, c.txn
-	for i := range captures { // before any adoption, so that a purge spares the messages of its transaction
-		if p := &t.participants[i]; !p.prepares {
-			captures[i].moment = kind.Moment{Number: p.shard.numbers.latest()}
+	for i := range t.participants { // before any effect, so that a purge spares the messages of its transaction
+		if p := &t.participants[i]; p.run.pending {
+			p.run.moment = kind.Moment{Number: p.shard.numbers.latest()}
 		}
 	}
-	for i := range captures {
-		if k, o := &captures[i], t.participants[i].shard; k.writes() || k.touched {
-			o.effects.adopt(o, grainOf(&c.steps[k.stepIndexes[0]]), &k.stored, k.changedState(), k.moment)
-			c.wrote = c.wrote || k.writes()
+	for i := range t.participants {
+		if p := &t.participants[i]; p.run.pending {
+			c.wrote = p.shard.transactions.applySteps(&p.run) || c.wrote
 		}
 	}
 	s.counts.transactions.Add(1)
@@ -262,7 +306,7 @@ func (tx *transactions) commit(c *call, captures []capture) (flags grainFlags) {
 	}
 	s.counts.decided.Add(1)
 	s.gate.requireAll()
-	tx.decide(t)
+	tx.recordDecision(t)
 	c.wrote = true
 	return dirty
 }

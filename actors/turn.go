@@ -148,7 +148,7 @@ func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, res
 	return true
 }
 
-// undoTurn undoes the effects of a call's handler. A transaction has adopted none yet when its result is stored.
+// undoTurn undoes the effects of a call's handler. A transaction undoes its steps itself.
 func (s *shard) undoTurn(g *grain, c *call) {
 	if c.steps == nil {
 		s.effects.undo(g)

@@ -147,10 +147,11 @@ func (r *runner) send(c *command) error {
 		case call.Home == "":
 			batch = append(batch, q)
 		default:
+			to := r.cluster.Load().protocolFor(call, remote)
 			r.inBackground(func() {
 				ctx, cancel := context.WithTimeout(r.life, patience/2)
 				defer cancel()
-				out, err := invokeOnce(ctx, remote, call)
+				out, err := invokeOnce(ctx, to, call)
 				r.concludeRemote(q, out, err)
 			})
 		}
@@ -189,7 +190,7 @@ func (r *runner) sendBatch(remote *client.Client, requests []request) {
 	}
 }
 
-// concludeRemote ends a call of the Go client, which gives up only if its cluster has been replaced.
+// concludeRemote ends a call over the network. The Go client gives up only if its cluster has been replaced.
 func (r *runner) concludeRemote(q request, out answer, err error) {
 	if isTransient(err) && q.mayRepeat(err) {
 		r.noteTrouble(err)

@@ -96,7 +96,7 @@ func (c *cluster) start(i int) error {
 		env.Now = c.now
 	}
 	if c.listens {
-		cfg.Listen = addressOf(i)
+		cfg.Listen, cfg.HTTP = addressOf(i), httpAddressOf(i)
 	}
 	if c.cramped {
 		cfg.ResidentLimit = int(c.shards)
@@ -196,7 +196,7 @@ func (c *cluster) dial() (_ *client.Client, err error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	c.client, err = client.DialWith(ctx, strings.Join(addresses, ","), client.Options{Dial: c.machines.Network.Host("10.0.1.1").Dial})
+	c.client, err = client.DialWith(ctx, strings.Join(addresses, ","), client.Options{Dial: c.connect})
 	return c.client, err
 }
 

@@ -4,10 +4,11 @@
 // A program is a short list of calls, transactions, queries, jumps of the clock and disturbances. Its calls go to one
 // kind, whose handlers perform the script that they receive. So the same actions reach a grain on every path: as a
 // single call, in a batch, as a message or a reminder, from a task, in a slow handler, and in a transaction with the
-// grain at home, held or in a borrowed shard. After each command, the test waits until the nodes are idle. It then
-// shows the model every reply, and all that reads, queries and a follower of changes can see. Half of the programs
-// also watch a list, a total, a grain and their user through a query method, whose last replies must then equal those of
-// calls. So must the first reply of a watch that begins right after a commit.
+// grain at home, held or in a borrowed shard. A transaction is embedded, or comes from the Go client, gRPC or HTTP.
+// After each command, the test waits until the nodes are idle. It then shows the model every reply, and all that reads,
+// queries and a follower of changes can see. Half of the programs also watch a list, a total, a grain and their user
+// through a query method, whose last replies must then equal those of calls. So must the first reply of a watch that
+// begins right after a commit.
 //
 // A program runs in a testing/synctest bubble, on one shard, on several, or on three nodes with a fake Consul. The
 // store is in memory, and outlives the nodes. It can fail at a chosen commit. It can also keep the holds of a

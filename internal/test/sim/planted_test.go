@@ -50,6 +50,7 @@ var plantedBugs = map[string]bug{
 	"a lock is granted while it is held":   {kind: brokenKind{generous: true}.wrap},
 	"a lock is loaded without its holder":  {kind: brokenKind{forgetful: true}.wrap},
 	"a transaction loses its second half":  {kind: brokenTransaction{change: misdirectHalf}.wrap},
+	"a transfer loses one of its calls":    {kind: brokenTransaction{change: misdirectCall}.wrap},
 	"a transaction ignores its conditions": {kind: brokenTransaction{change: dropConditions}.wrap},
 }
 

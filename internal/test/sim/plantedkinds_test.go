@@ -181,3 +181,11 @@ func misdirectHalf(steps []actors.Step) []actors.Step {
 	}
 	return steps
 }
+
+// misdirectCall redirects the first call of a transaction, if that may write, to a grain that is never read.
+func misdirectCall(steps []actors.Step) []actors.Step {
+	if first := &steps[0]; first.Call != nil && !first.ReadOnly {
+		first.Key += "lost"
+	}
+	return steps
+}

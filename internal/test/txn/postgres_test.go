@@ -26,7 +26,7 @@ func TestJointsOnPostgres(t *testing.T) {
 	seed, server := seeds.One(t), testservice.Postgres(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	r := &rig{testnode.New(t), t}
+	r := &rig{Rig: testnode.New(t), t: t}
 	r.Config = node.Config{Node: "test", Store: server.URL(), Shards: 16, Logger: slog.New(slog.DiscardHandler)}
 	r.Env.Store = nil
 	r.StopMayFail = true

@@ -82,7 +82,8 @@ var ann, amy, bob, cat = keyIn(0, 0), keyIn(0, 1), keyIn(1, 0), keyIn(2, 0)
 type rig struct {
 	*testnode.Rig
 
-	t *testing.T
+	t       *testing.T
+	batches bool // see rig.Invoke
 }
 
 // withHolds runs a test on a node that has the given kinds, or else the plain accounts. Its store writes no joints, so
@@ -92,24 +93,32 @@ func withHolds(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind)
 	bubble.Run(t, deployed(false, kinds), test)
 }
 
-// withJoints is like withHolds, on a store that writes joints.
+// withJoints is like withHolds, on a store that writes joints. It runs the test twice: with single transactions, and
+// with transactions in batches.
 func withJoints(t *testing.T, test func(*rig), kinds ...*grains.Kind) {
 	t.Helper()
-	bubble.Run(t, deployed(true, kinds), func(_ *testing.T, r *rig) { test(r) })
+	for name, batches := range map[string]bool{"single": false, "batches": true} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, deployed(true, kinds), func(_ *testing.T, r *rig) {
+				r.batches = batches
+				test(r)
+			})
+		})
+	}
 }
 
 // inEachWay runs a test with holds and with joints.
 func inEachWay(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind) {
 	t.Helper()
 	t.Run("holds", func(t *testing.T) { withHolds(t, test, kinds...) })
-	t.Run("joints", func(t *testing.T) { bubble.Run(t, deployed(true, kinds), test) })
+	t.Run("joints", func(t *testing.T) { withJoints(t, func(r *rig) { test(r.t, r) }, kinds...) })
 }
 
 // deployed returns a setup for bubble.Run.
 func deployed(joints bool, kinds []*grains.Kind) func(*testing.T) *rig {
 	return func(t *testing.T) *rig {
 		t.Helper()
-		r := &rig{testnode.On(t, faultstore.Durable(shards)), t}
+		r := &rig{Rig: testnode.On(t, faultstore.Durable(shards)), t: t}
 		r.StopMayFail = true
 		r.Store.OfferJoints(joints)
 		r.deploy(kinds...)

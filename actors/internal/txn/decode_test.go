@@ -1,0 +1,53 @@
+package txn
+
+import (
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+func encodedCalls(calls ...*quernv1.TransactionCall) []byte {
+	in := &quernv1.TransactionServiceCommitRequest{Key: "home", IdempotencyKey: "oncé"}
+	for _, call := range calls {
+		in.Operations = append(in.Operations, &quernv1.TransactionOperation{Operation: &quernv1.TransactionOperation_Call{Call: call}})
+	}
+	b, _ := in.MarshalVT()
+	return b
+}
+
+var transfer = encodedCalls(
+	&quernv1.TransactionCall{Kind: "Account", Key: "ann", Method: "Add", Request: []byte("-1")},
+	&quernv1.TransactionCall{Kind: "Account", Key: "bob", Method: "Get", Request: []byte{}, ReadOnly: true})
+
+func FuzzDecode(f *testing.F) {
+	f.Add(encodedCalls(&quernv1.TransactionCall{Kind: "K", Json: "1", Strict: true, Guard: &quernv1.Guard{Lock: "l", Token: 1}}))
+	f.Add(append(transfer[:len(transfer):len(transfer)], transfer...))
+	for i := range transfer {
+		f.Add(transfer[:i+1])
+		for _, b := range []byte{0, 0x0a, 0xff} {
+			damaged := append([]byte{}, transfer...)
+			damaged[i] = b
+			f.Add(damaged)
+		}
+	}
+	var r Request
+	f.Fuzz(func(t *testing.T, encoded []byte) {
+		want := new(quernv1.TransactionServiceCommitRequest)
+		wantErr := proto.Unmarshal(encoded, want)
+		reused := append([]byte{}, encoded...)
+		err := r.Decode(reused)
+		clear(reused)
+		if (err == nil) != (wantErr == nil) || (err == nil && !proto.Equal(&r.Message, want)) {
+			t.Errorf("got %v, %v; want %v, %v", &r.Message, err, want, wantErr)
+		}
+	})
+}
+
+func TestDecodeAllocatesOnce(t *testing.T) {
+	var r Request
+	if n := testing.AllocsPerRun(10, func() { _ = r.Decode(transfer) }); n != 1 {
+		t.Errorf("got %v allocations, want 1", n)
+	}
+}
