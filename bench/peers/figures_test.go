@@ -44,6 +44,7 @@ var parts = []struct {
 	{"alternatives", measureAlternatives, true},
 	{"counters", measureCounters, false},
 	{"locks", measureLocks, false},
+	{"limits", measureLimits, false},
 }
 
 var headline = figures.Headline{

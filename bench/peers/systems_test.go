@@ -35,6 +35,7 @@ const (
 	nodeRole     = "serve"    // followed by the flags of a node
 	serviceRole  = "service"  // followed by the arguments of runService
 	workflowRole = "workflow" // followed by the arguments of runSteps
+	limiterRole  = "limiter"  // followed by the arguments of runLimiter
 )
 
 func TestMain(m *testing.M) {
@@ -48,6 +49,8 @@ func TestMain(m *testing.M) {
 		log.Fatal(runService(flag.Arg(1), flag.Arg(2), flag.Arg(3)))
 	case workflowRole:
 		log.Fatal(runSteps(flag.Arg(1), flag.Arg(2)))
+	case limiterRole:
+		log.Fatal(runLimiter(flag.Arg(1), flag.Arg(2), flag.Arg(3)))
 	default:
 		debug.SetGCPercent(400) // the callers leave more of the processors to the servers
 		m.Run()
