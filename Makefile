@@ -91,6 +91,7 @@ test-all: test test-system test-race ## Run test, test-system and test-race
 test-system: services ## Run the system tier: failovers, other services and the manual's listings (PKG=… RUN=… RACE=1)
 	@selection=$$(scripts/tagged.sh system $(PKG)) && \
 	  $(TEST) -tags=system $(INVARIANTS) $$selection $(if $(RUN),-run='$(value RUN)') $(TESTFLAGS)
+	@$(if $(filter ./...,$(PKG)),$(subst test.sh,test.sh -C examples/limiter,$(TEST)) -tags=system $(INVARIANTS) -run='$(value RUN)' .)
 
 .PHONY: test-race
 test-race: ## Run the engine's first tier with the race detector

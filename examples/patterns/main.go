@@ -1,5 +1,5 @@
 // Command patterns is a node with the small kinds that the guide shows: accounts, periodic work, data that
-// expires, timelines that subscribe to authors, windows of time, a ranking, rules across grains, a survey, and a workflow.
+// expires, timelines that subscribe to authors, windows of time, a ranking, rules across grains, a survey, rate limits, and a workflow.
 package main
 
 import (
@@ -20,7 +20,7 @@ func kinds(cards Cards) []*grains.Kind {
 		NewAccountKind(cards), NewSubscriptionKind(cards), NewBuyerKind(),
 		NewLoginKind(), NewMeterKind(), NewAuthorKind(), NewTimelineKind(), NewTrafficKind(), NewBoardKind(),
 		NewMemberKind(), NewNicknameKind(), NewArticleKind(), NewCommentKind(),
-		NewSurveyKind(), NewVoterKind(), NewCourierKind(),
+		NewSurveyKind(), NewVoterKind(), NewCourierKind(), NewThrottleKind(), NewPlanKind(),
 		NewPurchaseKind(cards), NewChargesKind(cards, chargeLimits), // a workflow and a queue
 	}
 }

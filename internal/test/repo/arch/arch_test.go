@@ -105,7 +105,7 @@ var confined = []struct {
 	{"github.com/minio/minio-go", []string{"internal/node/s3", "internal/test"}, "only package s3 keeps access keys out of errors"},
 	{"github.com/jackc/pgx", []string{"storage/postgres", "examples/reports", "bench/peers/tpcc"}, "other code must use the storage.Store interface"},
 	{"database/sql", []string{"storage/postgres"}, "other code must use the storage.Store interface"},
-	{"google.golang.org/grpc", []string{"messages", "server", "client", "cluster", "internal/wire", "internal/test/ratchet", "bench/peers", "examples/depot"}, "handles and kinds must not depend on a transport"},
+	{"google.golang.org/grpc", []string{"messages", "server", "client", "cluster", "internal/wire", "internal/test/ratchet", "bench/peers", "examples/depot", "examples/limiter"}, "handles and kinds must not depend on a transport"},
 	{"connectrpc.com/connect", []string{"messages", "server", "internal/wire", "cmd", "internal/command"}, "handles and kinds must not depend on a transport"},
 	{"testing", []string{"cluster/clustertest", "storage/storagetest", "grains/grainstest", "internal/test", "actors/internal/host/hosttest"}, "it is only for tests and test support"},
 }
