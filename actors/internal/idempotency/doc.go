@@ -26,9 +26,9 @@
 //     pass unsettled numbers, which the record then lists as stragglers. So one long wait neither blocks the later
 //     ones, nor keeps their results in the record.
 //   - A handler's refusal is stored only if another try of the operation exists; see needsNoResult in package actors.
-//   - An operation that was not applied (OVERLOADED, HANDLER_FAILED
-//     and the like) has no result, and its number stays free. SLOW is a result, because the client continues under
-//     another number, and a late copy of the call must not be applied too.
+//   - An operation that was not applied (OVERLOADED, HANDLER_FAILED and the like) has no result, and its number
+//     stays free. SLOW is a result, because the client continues under another number, and a late copy of the call
+//     must not be applied too.
 //   - A number is not tied to a request. A different request under the same number gets the result of the first.
 //   - A session has no lease to renew. It expires by the shard's clock, an hour after its last use, or after five minutes if
 //     it was never used. Later operations are rejected with SESSION_EXPIRED, and are not applied.
