@@ -108,6 +108,11 @@ func (*Store) Gather(ctx context.Context, key []byte, found func(shard uint32, v
 	return states.Gather(ctx, key, found)
 }
 
+// Peek implements storage.Peeker.
+func (*Store) Peek(ctx context.Context, probes []storage.Probe, values [][]byte) {
+	states.Peek(ctx, probes, values)
+}
+
 // Merge implements storage.Merger.
 func (*Store) Merge(ctx context.Context, m storage.Merge, found storage.MergeFunc) error {
 	return states.Merge(ctx, m, found)

@@ -67,6 +67,7 @@ func Run(t *testing.T, target Target) {
 		{"Pin", testPin},
 		{"Gather", testGather},
 		{"Merge", testMerge},
+		{"Peek", testPeek},
 		{"Stamps", testStamps},
 		{"ShardsAreApart", testShardsAreApart},
 		{"Context", testContext},

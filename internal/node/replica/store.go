@@ -138,6 +138,11 @@ func (r *renewable) Gather(ctx context.Context, key []byte, found func(shard uin
 	return r.Load().Gather(ctx, key, found)
 }
 
+// Peek implements storage.Peeker.
+func (r *renewable) Peek(ctx context.Context, probes []storage.Probe, values [][]byte) {
+	r.Load().Peek(ctx, probes, values)
+}
+
 // Merge implements storage.Merger.
 func (r *renewable) Merge(ctx context.Context, m storage.Merge, found storage.MergeFunc) error {
 	return r.Load().Merge(ctx, m, found)

@@ -94,13 +94,13 @@ func (d *DB) checkpoint(f *Frozen) error {
 	return nil
 }
 
-// writeStates writes f into Pebble's memtables, ordered by shard and key, and then into the merged orders. The last batch carries
+// writeStates writes f into Pebble's memtables, ordered by shard and key, and then into the global indexes. The last batch carries
 // the rows and the position. So if only some of the batches survive a crash, Pebble still has the
 // old position, and the journal is replayed from that position.
 func (d *DB) writeStates(f *Frozen, garbage int64) error {
 	w := stateWriter{d: d, batch: d.pebble.NewBatch()}
 	defer func() { _ = w.batch.Close() }()
-	listed := make([][]Item, len(d.merged.all))
+	listed := make([][]Item, len(d.global.all))
 	for shard := range f.shards {
 		w.items = f.Collect(w.items[:0], uint32(shard))
 		for i := range w.items {
@@ -109,7 +109,7 @@ func (d *DB) writeStates(f *Frozen, garbage int64) error {
 				return err
 			}
 		}
-		d.merged.collect(listed, w.items, uint32(shard))
+		d.global.collect(listed, w.items, uint32(shard))
 	}
 	if err := w.writeListed(listed); err != nil {
 		return err
@@ -128,8 +128,8 @@ func (d *DB) writeStates(f *Frozen, garbage int64) error {
 		return err
 	}
 	position := encodePosition(d.o.Cluster, f.Position)
-	if len(d.merged.all) > 0 {
-		if err := d.merged.addTo(w.batch, position); err != nil {
+	if len(d.global.all) > 0 {
+		if err := d.global.addTo(w.batch, position); err != nil {
 			return err
 		}
 	}
@@ -139,7 +139,7 @@ func (d *DB) writeStates(f *Frozen, garbage int64) error {
 	if err := w.flush(); err != nil {
 		return err
 	}
-	d.merged.position = position
+	d.global.position = position
 	return nil
 }
 

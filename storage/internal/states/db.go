@@ -36,7 +36,7 @@ type Options struct {
 	// ReadCacheBytes is the size of the cache of keys, and also of the cache of rows. It should not exceed that of a full tail:
 	// a checkpoint drops both caches, and their memory is the memory that the tails need during the checkpoint.
 	ReadCacheBytes int64
-	// Orders has prefixes whose keys the database must also list in a merged order. None may begin with another, or with the
+	// Orders has prefixes whose keys the database must also list in a global index. None may begin with another, or with the
 	// prefix of an earlier opening, and none may be empty or begin with 0xff.
 	Orders [][]byte
 	// Archive is set for a database that is only scanned and backed up. It is compacted rarely, because
@@ -94,11 +94,11 @@ type DB struct {
 	tails  atomic.Pointer[tails]
 	// base takes the place of pebble in the result of isolate, and is nil otherwise.
 	base *pebble.Iterator
-	// complete has the orders that base can read.
-	complete completeOrders
-	// waits and merged are shared with the results of isolate.
+	// complete has the global indexes that base can read. It may be nil.
+	complete *completeIndexes
+	// waits and global are shared with the results of isolate.
 	waits  *waitHistory
-	merged *mergedOrders
+	global *globalIndexes
 	// snapshot is the pending request for the checkpointer to take a snapshot, or nil.
 	snapshot atomic.Pointer[snapshotRequest]
 
@@ -107,7 +107,7 @@ type DB struct {
 	views      atomic.Int32 // the number of open Views
 	compacting atomic.Int32 // the number of running calls of Compact
 
-	// upkeep counts the goroutines that deal with deleted data and merged orders, and the scrubber.
+	// upkeep counts the goroutines that deal with deleted data and global indexes, and the scrubber.
 	upkeep sync.WaitGroup
 	gaps   *gapReports
 	// reclaim buffers the estimate of garbage for which a search should start. It is empty unless reclaiming is set.
@@ -201,8 +201,8 @@ func New(o Options) *DB {
 		stop: make(chan struct{}), backgroundFailed: make(chan struct{}, 1), compacted: make(chan struct{}, 1),
 		gaps: &gapReports{slowed: make(chan struct{}, 1)}, reclaim: make(chan int64, 1), found: make(chan struct{}, 1),
 	}
-	d.merged = &mergedOrders{restarted: make(chan struct{}, 1)}
-	d.merged.publish()
+	d.global = &globalIndexes{restarted: make(chan struct{}, 1)}
+	d.global.publish()
 	d.mu.room = make(chan struct{})
 	d.mu.damage = make(map[uint64]error)
 	return d

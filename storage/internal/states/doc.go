@@ -12,26 +12,27 @@
 // notifies the store, which no longer needs its log up to that position. Pebble's own write-ahead
 // log is disabled.
 //
-// Between checkpoints, scans that need no values find recently read keys in a cache; see keycache.go. Snapshots find recently
-// read records in another; see rowcache.go. The reads of one call overlap if they wait for the disk; see ahead.go.
+// Between checkpoints, scans that need no values and reads of global indexes find recently read keys in a cache; see keycache.go and
+// global_stored.go. Snapshots find recently read records in another; see rowcache.go and peek.go. The reads of one call overlap if they
+// wait for the disk; see ahead.go.
 //
-// # Merged orders
+// # Global indexes
 //
-// Pebble sorts records by shard first, so a range of all shards takes a seek in each. A merged order lists the keys with
-// one prefix again, with the shard at the end (merged.go). It is derived from the records in Pebble. No log and no View
+// Pebble sorts records by shard first, so a range of all shards takes a seek in each. A global index lists the keys with
+// one prefix again, with the shard at the end (global.go). It is derived from the records in Pebble. No log and no View
 // has it, and earlier releases ignore it.
 //
-// An opening adds the orders that its options name. From then on, each checkpoint also writes the entries of its own keys,
-// so an order is complete at once if Pebble has no record with its prefix. A crash can leave a part of a checkpoint, but the
-// replayed tail then hides all those keys. Each tail sorts its own keys when they are first read (merged_tail.go).
+// An opening adds the indexes that its options name. From then on, each checkpoint also writes the entries of its own keys,
+// so an index is complete at once if Pebble has no record with its prefix. A crash can leave a part of a checkpoint, but the
+// replayed tail then hides all those keys. Each tail sorts its own keys when they are first read (global_tail.go).
 //
-// If there are records already, readers search each shard until a build (merged_build.go) has listed them. It lists a few
+// If there are records already, readers search each shard until a build (global_build.go) has listed them. It lists a few
 // at a time between checkpoints while the disk has room, and stores its position with them.
 //
-// An opening keeps the stored orders only if they name the database's position, and if the previous opening has maintained
+// An opening keeps the stored indexes only if they name the database's position, and if the previous opening has maintained
 // them. Otherwise it deletes them. It also keeps those that its options do not name, because a tool opens a store without
-// knowing the program. Their entries go with their records. After each start and then daily, the orders are compared with the
-// records (merged_check.go).
+// knowing the program. Their entries go with their records. After each start and then daily, the indexes are compared with the
+// records (global_check.go).
 //
 // # Deleted data
 //

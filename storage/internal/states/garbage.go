@@ -120,7 +120,7 @@ func (d *DB) freedBy(chunks [][]byte, s *sample) int64 {
 		if item.Deleted {
 			freed += int64(len(key))
 		}
-		if item.Deleted && d.merged.lists(item.Key) { // the entry, and its deletion
+		if item.Deleted && d.global.lists(item.Key) { // the entry, and its deletion
 			freed += 2 * int64(len(key))
 		}
 		replaced := len(item.Value)

@@ -40,7 +40,7 @@ func Isolated(ctx context.Context) Reader {
 
 // isolate returns a DB that has the present contents of d, and supports only reads.
 func (d *DB) isolate() (*DB, error) {
-	complete := d.merged.complete.Load()
+	complete := d.global.complete.Load()
 	t, it, err := d.sources()
 	if err != nil {
 		return nil, err
@@ -48,9 +48,9 @@ func (d *DB) isolate() (*DB, error) {
 	t.active.applying.Lock()
 	defer t.active.applying.Unlock()
 	t.active.isolated.Add(1)
-	past := &DB{base: it, gaps: d.gaps, waits: d.waits, merged: d.merged, stop: d.stop}
-	if d.merged.complete.Load() == complete { // otherwise the iterator may lack the entries of a restarted order
-		past.complete = *complete
+	past := &DB{base: it, gaps: d.gaps, waits: d.waits, global: d.global, stop: d.stop}
+	if d.global.complete.Load() == complete { // otherwise the iterator may lack the entries of a restarted index
+		past.complete = complete
 	}
 	past.largeFilters.Store(d.largeFilters.Load())
 	past.tails.Store(&tails{active: t.active, frozen: t.frozen, keys: t.keys, rows: t.rows, limit: t.active.applied + 1})

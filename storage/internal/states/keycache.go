@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// keyCache has the Pebble keys of the ranges that key scans have read. Pebble takes several times as long to produce a key.
+// keyCache has the Pebble keys of the ranges that key scans and merges have read. Pebble takes several times as long to produce a key.
 //
 // Only a checkpoint changes the records in Pebble. A cache serves the readers that begin between two checkpoints, so it is
 // never out of date, and it can use the memory that a frozen tail needs at other times. A nil cache keeps nothing.
@@ -20,7 +20,9 @@ type keyCache struct {
 	mu sync.RWMutex
 	// lists is ordered by the start of each range. Invariant: no range contains another, so their ends ascend too.
 	lists *btreemap.BTreeMap[[]byte, *keyList]
-	size  int
+	// runs has the runs of global indexes; see global_stored.go.
+	runs map[indexBuild]*runTree
+	size int // of the lists and the runs
 	// refused adds up the sizes of the lists for which there was no room.
 	refused int
 	// gathered has the results of DB.gatherStored. They are few and small, so they do not count toward size.
@@ -78,18 +80,27 @@ func (c *keyCache) add(l *keyList) {
 	if c.covering(l.from, l.to) != nil { // a concurrent scan has added it
 		return
 	}
-	if c.size+l.size() > c.limit {
-		c.refused += l.size()
-		if c.refused < renewAfter*c.limit {
-			return
-		}
-		c.lists.Clear(false)
-		c.size, c.refused = 0, 0
+	if !c.makeRoom(l) {
+		return
 	}
 	c.removeWithin(l.from, l.to)
 	own := &keyList{from: bytes.Clone(l.from), to: bytes.Clone(l.to), text: slices.Concat(l.text), ends: slices.Concat(l.ends)}
 	c.lists.ReplaceOrInsert(own.from, own)
 	c.size += own.size()
+}
+
+// makeRoom reports whether a list may be added. c.mu must be held.
+func (c *keyCache) makeRoom(l *keyList) bool {
+	if c.size+l.size() > c.limit {
+		c.refused += l.size()
+		if c.refused < renewAfter*c.limit {
+			return false
+		}
+		c.lists.Clear(false)
+		c.runs = nil
+		c.size, c.refused = 0, 0
+	}
+	return true
 }
 
 // removeWithin removes the lists that lie within a range. c.mu must be held.

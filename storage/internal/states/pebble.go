@@ -33,7 +33,7 @@ const (
 	archiveSublevels = 16
 )
 
-// Each key in Pebble starts with one of these bytes, or with kindMerged.
+// Each key in Pebble starts with one of these bytes, or with kindGlobal.
 const (
 	kindMeta  = 'm'
 	kindRow   = 'r' // followed by the shard, big endian
@@ -224,16 +224,16 @@ func (d *DB) loadRows(rows []payload.Row) (err error) {
 // After a failed sync, the MANIFEST that Pebble read may exist only in the page cache. The caller
 // must therefore call Pin before deleting the part of the store's log that the database includes.
 //
-// Pin also counts the opening, and adopts, deletes and adds merged orders.
+// Pin also counts the opening, and adopts, deletes and adds global indexes.
 func (d *DB) Pin() error {
 	batch := d.pebble.NewBatch()
 	defer batch.Close()
 	value, err := d.meta(metaOpened)
 	if err == nil {
-		err = d.inheritOrders(batch, value)
+		err = d.inheritIndexes(batch, value)
 	}
 	if err == nil {
-		err = d.addOrders(batch)
+		err = d.addIndexes(batch)
 	}
 	if err != nil {
 		return fmt.Errorf("read states: %w", asCorrupt(err))

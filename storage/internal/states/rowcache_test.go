@@ -22,6 +22,21 @@ func (s *testStore) lookUp(r Reader, end int) map[int]string {
 	return values
 }
 
+// peeksRight reports whether each value that Peek knows of the numbered keys below end is the wanted one.
+func peeksRight(ctx context.Context, end int, want map[int]string) bool {
+	probes, values := make([]storage.Probe, end), make([][]byte, end)
+	for i := range probes {
+		probes[i].From = numbered(i)
+	}
+	Peek(ctx, probes, values)
+	for i, value := range values {
+		if value != nil && string(value) != want[i] {
+			return false
+		}
+	}
+	return true
+}
+
 func (s *testStore) hasRow(i int) bool {
 	_, found := s.tails.Load().rows.get(0, xxhash.Sum64(numbered(i)), numbered(i))
 	return found
@@ -59,7 +74,7 @@ func TestCachedRowsAreThoseOfPebble(t *testing.T) {
 					want := s.lookUp(s.reader, keys)
 					s.check(Reader(s.reader).Isolate(t.Context(), func(ctx context.Context) error {
 						change()
-						wrong = wrong || !maps.Equal(s.lookUp(Isolated(ctx), keys), want)
+						wrong = wrong || !peeksRight(ctx, keys, want) || !maps.Equal(s.lookUp(Isolated(ctx), keys), want)
 						return nil
 					}))
 				}
@@ -90,8 +105,8 @@ func TestAFullRowCacheKeepsItsLimitAndFollowsTheLoad(t *testing.T) {
 		add := func(i int) (kept bool) {
 			key, hash := fmt.Append(nil, i), uint64(i*rowParts)
 			c.add(0, hash, key, value)
-			if used := cap(p.text) + len(p.places)*rowOverhead; used > c.limit {
-				t.Fatalf("a part has %d bytes, limit %d", used, c.limit)
+			if table := p.table.Load(); table != nil && len(table.text)+8*len(table.slots) > c.limit {
+				t.Fatalf("a part has %d bytes and %d slots, limit %d bytes", len(table.text), len(table.slots), c.limit)
 			}
 			_, kept = c.get(0, hash, key)
 			return kept

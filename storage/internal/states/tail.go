@@ -54,8 +54,8 @@ type Tail struct {
 	applied  uint64
 	// isolated counts the readers that have a limit; see isolate.go. It rises only while applying is held.
 	isolated atomic.Int32
-	// merged has the orders that have been read, and counters has the counters of stamps. They are replaced only while applying is held.
-	merged   atomic.Pointer[[]*tailOrder]
+	// global has the global indexes that have been read, and counters has the counters of stamps. They are replaced only while applying is held.
+	global   atomic.Pointer[[]*tailIndex]
 	counters atomic.Pointer[[]*writeCounter]
 
 	// passed counts the deletions that slow scans have passed while the tail was active.
@@ -93,7 +93,7 @@ func NewTail(shards int) *Tail {
 	t.indexing.Body = t.applyBatch
 	t.chunks.Store(&[][]byte{})
 	t.weight.Store(&weight{})
-	t.merged.Store(&[]*tailOrder{})
+	t.global.Store(&[]*tailIndex{})
 	t.counters.Store(&[]*writeCounter{})
 	return t
 }
@@ -148,6 +148,12 @@ func keyAt(chunks [][]byte, ref uint64) []byte {
 	return key
 }
 
+// deletedAt reports whether the record at ref is a deletion.
+func deletedAt(chunks [][]byte, ref uint64) bool {
+	_, _, deleted, _, _ := payload.DecodeRecord(at(chunks, ref))
+	return deleted
+}
+
 // get returns the value of key. The result found reports whether the tail has a record for the
 // key, and the result deleted reports whether that record is a deletion. The value never changes,
 // so the caller may keep the value.
@@ -184,8 +190,8 @@ func (s *shardTail) get(chunks [][]byte, hash uint64, key []byte, limit uint64) 
 	return nil, false, false
 }
 
-// put maps key to ref, and reports whether the key is new. s.mu must be held.
-func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) bool {
+// put maps key to ref, and returns the key's previous ref, or 0. s.mu must be held.
+func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) (previous uint64) {
 	if s.count*4 >= len(s.slots)*3 {
 		s.grow()
 	}
@@ -193,11 +199,12 @@ func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) bo
 	i := hash & mask
 	for ; s.slots[i].ref != 0; i = (i + 1) & mask {
 		if s.slots[i].hash == hash && bytes.Equal(keyAt(chunks, s.slots[i].ref), key) {
+			previous = s.slots[i].ref
 			if s.superseded != nil {
-				s.superseded[ref] = s.slots[i].ref
+				s.superseded[ref] = previous
 			}
 			s.slots[i].ref = ref
-			return false
+			return previous
 		}
 	}
 	s.slots[i] = slot{hash: hash, ref: ref}
@@ -205,7 +212,7 @@ func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) bo
 	if s.added != nil {
 		s.added = append(s.added, ref)
 	}
-	return true
+	return 0
 }
 
 func (s *shardTail) grow() {
@@ -236,7 +243,7 @@ type Item struct {
 
 	Key, Value []byte
 	Deleted    bool
-	shard      uint32 // is set only in a merged order
+	shard      uint32 // is set only in a global index
 }
 
 func itemAt(chunks [][]byte, ref uint64) Item {
@@ -313,7 +320,7 @@ func (t *Tail) Apply(rows []payload.Row, content []byte, ref uint64) (ended bool
 		t.applied = ref + uint64(len(content)) - 1
 	}
 	t.applier = applier{shards: t.shards, rows: rows, ref: ref, chunks: *t.chunks.Load(), isolated: t.isolated.Load() > 0}
-	t.applier.merged = *t.merged.Load()
+	t.applier.global = *t.global.Load()
 	t.applier.counters = *t.counters.Load()
 	if !parallel.Enabled() || !t.split(content) {
 		err = t.applier.walk(content)
@@ -365,7 +372,7 @@ type applier struct {
 	chunks   [][]byte
 	cur      *shardTail // the shard that is currently locked
 	shard    uint32     // the number of cur
-	merged   []*tailOrder
+	global   []*tailIndex
 	counters []*writeCounter
 	ended    bool
 	isolated bool // the tail has isolated readers
@@ -408,11 +415,9 @@ func (a *applier) Record(offset int, key []byte) {
 		c.note(a.shard, key)
 	}
 	ref := a.ref + uint64(offset)
-	if !a.cur.put(a.chunks, xxhash.Sum64(key), key, ref) {
-		return
-	}
-	for _, o := range a.merged {
-		if bytes.HasPrefix(key, o.prefix) {
+	previous := a.cur.put(a.chunks, xxhash.Sum64(key), key, ref)
+	for _, o := range a.global {
+		if bytes.HasPrefix(key, o.prefix) && (previous == 0 || deletedAt(a.chunks, previous) != deletedAt(a.chunks, ref)) {
 			o.add(placedRef{a.shard, ref})
 		}
 	}

@@ -21,7 +21,7 @@ const (
 	maxRest = 10 * time.Second
 )
 
-// startUpkeep starts the goroutines that deal with deleted data and merged orders, and the scrubber. They exit when the DB ends.
+// startUpkeep starts the goroutines that deal with deleted data and global indexes, and the scrubber. They exit when the DB ends.
 func (d *DB) startUpkeep() {
 	if d.o.Archive {
 		return
@@ -31,7 +31,7 @@ func (d *DB) startUpkeep() {
 		<-d.stop
 		cancel()
 	})
-	for _, loop := range []func(context.Context){d.reviewRegularly, d.closeGaps, d.reclaimOnRequest, d.buildOrders, d.checkOrders, newScrubber(d).run} {
+	for _, loop := range []func(context.Context){d.reviewRegularly, d.closeGaps, d.reclaimOnRequest, d.buildIndexes, d.checkIndexes, newScrubber(d).run} {
 		d.upkeep.Go(func() {
 			_, err := isolated(func() (struct{}, error) {
 				loop(ctx)

@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/storage/internal/throttle"
 )
 
-// This file builds the merged orders of records that exist already; see "Merged orders" in doc.go.
+// This file builds the global indexes of records that exist already; see "Global indexes" in doc.go.
 
 const (
 	// One piece of a build reads up to maxPiece bytes. A record counts as recordCost more, and a shard as seekCost.
@@ -37,11 +37,11 @@ func (o *Options) pieceBytes() int {
 	return int(min(o.TailBytes/4+1, maxPiece))
 }
 
-// buildOrders completes the orders until ctx ends. Its pauses depend on its work and not on how long that took, so that it also
+// buildIndexes completes the indexes until ctx ends. Its pauses depend on its work and not on how long that took, so that it also
 // advances on a busy machine.
-func (d *DB) buildOrders(ctx context.Context) {
-	if d.merged.voided { // the entries may have keys that an earlier release has erased
-		if err := d.pebble.Compact(ctx, []byte{kindMerged}, []byte{kindMerged + 1}, false); err != nil && ctx.Err() == nil {
+func (d *DB) buildIndexes(ctx context.Context) {
+	if d.global.voided { // the entries may have keys that an earlier release has erased
+		if err := d.pebble.Compact(ctx, []byte{kindGlobal}, []byte{kindGlobal + 1}, false); err != nil && ctx.Err() == nil {
 			d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot erase the outdated order of keys; the next purge will", causeOf(err))
 		}
 	}
@@ -67,29 +67,29 @@ func (d *DB) buildOrders(ctx context.Context) {
 			wake.After(piecePause+time.Duration(float64(d.Pace())*buildShare*float64(written)/throttle.PaceBytes), ctx.Done())
 		default:
 			select {
-			case <-d.merged.restarted:
+			case <-d.global.restarted:
 			case <-ctx.Done():
 			}
 		}
 	}
 }
 
-// buildSome builds one piece of an order, and returns the number of bytes that it has written. It reports whether there may
+// buildSome builds one piece of an index, and returns the number of bytes that it has written. It reports whether there may
 // be another piece. d.writing must be held.
 func (d *DB) buildSome(ctx context.Context) (more bool, written int, _ error) {
-	i := slices.IndexFunc(d.merged.all, (*mergedOrder).building)
+	i := slices.IndexFunc(d.global.all, (*globalIndex).building)
 	if i < 0 {
 		return false, 0, nil
 	}
 	if d.lacksRoom() {
 		return false, 0, errNoRoom
 	}
-	o := d.merged.all[i]
+	o := d.global.all[i]
 	written, err := d.buildPiece(o)
 	if err != nil || o.building() {
 		return true, written, err
 	}
-	d.merged.publish()
+	d.global.publish()
 	d.o.Logger.LogAttrs(ctx, slog.LevelInfo, "sorted the keys of all shards", slog.String("prefix", string(o.Prefix)))
 	d.tablesChanged.Store(true)
 	_, err = d.pebble.AsyncFlush()
@@ -101,22 +101,22 @@ func (d *DB) lacksRoom() bool {
 	return d.o.Room != nil && d.o.Room() < float64(d.TableBytes()/roomShare+d.o.memTableBytes())
 }
 
-// restartOrder deletes the entries of an order, and has them built again. The snapshots that have the order can still read it.
+// restartIndex deletes the entries of an index, and has them built again. The snapshots that have the index can still read it.
 // d.writing must be held.
-func (d *DB) restartOrder(o *mergedOrder) error {
+func (d *DB) restartIndex(o *globalIndex) error {
 	o.Next = appendStateKey(nil, 0, o.Prefix)
-	d.merged.publish()
-	wake.Signal(d.merged.restarted)
+	d.global.publish()
+	wake.Signal(d.global.restarted)
 	batch := d.pebble.NewBatch()
-	_ = batch.DeleteRange(appendMergedBound(nil, o.Prefix), appendMergedBound(nil, prefixEnd(o.Prefix)), nil) // only an indexed batch can fail
-	return d.saveOrders(batch)
+	_ = batch.DeleteRange(appendGlobalBound(nil, o.Prefix), appendGlobalBound(nil, prefixEnd(o.Prefix)), nil) // only an indexed batch can fail
+	return d.saveIndexes(batch)
 }
 
-// saveOrders commits a batch together with the list of orders, and closes it. A failure ends the DB, because the list in
+// saveIndexes commits a batch together with the list of indexes, and closes it. A failure ends the DB, because the list in
 // memory is then wrong. d.writing must be held.
-func (d *DB) saveOrders(batch *pebble.Batch) error {
+func (d *DB) saveIndexes(batch *pebble.Batch) error {
 	defer batch.Close()
-	err := d.merged.addTo(batch, d.merged.position)
+	err := d.global.addTo(batch, d.global.position)
 	if err == nil {
 		err = batch.Commit(pebble.NoSync)
 	}
@@ -126,8 +126,8 @@ func (d *DB) saveOrders(batch *pebble.Batch) error {
 	return err
 }
 
-// buildPiece adds the keys of some records in Pebble to an order, and returns the size of their entries. d.writing must be held.
-func (d *DB) buildPiece(o *mergedOrder) (written int, _ error) {
+// buildPiece adds the keys of some records in Pebble to an index, and returns the size of their entries. d.writing must be held.
+func (d *DB) buildPiece(o *globalIndex) (written int, _ error) {
 	batch := d.pebble.NewBatch()
 	next, err := d.listPiece(batch, o)
 	if err != nil {
@@ -136,11 +136,11 @@ func (d *DB) buildPiece(o *mergedOrder) (written int, _ error) {
 	o.Next = next
 	o.CheckedAt = time.Now().UnixMilli()
 	written = batch.Len()
-	return written, d.saveOrders(batch)
+	return written, d.saveIndexes(batch)
 }
 
 // listPiece adds the entries for the records from o.Next on to a batch, and returns the next value of that field.
-func (d *DB) listPiece(batch *pebble.Batch, o *mergedOrder) (next []byte, err error) {
+func (d *DB) listPiece(batch *pebble.Batch, o *globalIndex) (next []byte, err error) {
 	it, err := d.pebble.NewIter(nil)
 	if err != nil {
 		return nil, err
@@ -160,7 +160,7 @@ func (d *DB) listPiece(batch *pebble.Batch, o *mergedOrder) (next []byte, err er
 			}
 			value := it.LazyValue()
 			room -= recordCost + len(it.Key()) + value.Len()
-			entry = appendMergedKey(entry[:0], shard, it.Key()[statePrefix:])
+			entry = appendGlobalKey(entry[:0], shard, it.Key()[statePrefix:])
 			_ = batch.Set(entry, nil, nil) // only an indexed batch can fail
 		}
 		if err := it.Error(); err != nil {
@@ -176,7 +176,7 @@ func (d *DB) listPiece(batch *pebble.Batch, o *mergedOrder) (next []byte, err er
 // d.writing must be held.
 func (d *DB) rewindBuilds() error {
 	rewound := false
-	for _, o := range d.merged.all {
+	for _, o := range d.global.all {
 		if shard, _, _, building := ParseKey(o.Next); building {
 			o.Next = appendStateKey(nil, shard, o.Prefix)
 			rewound = true
@@ -185,5 +185,5 @@ func (d *DB) rewindBuilds() error {
 	if !rewound {
 		return nil
 	}
-	return d.saveOrders(d.pebble.NewBatch())
+	return d.saveIndexes(d.pebble.NewBatch())
 }

@@ -69,7 +69,7 @@ func listedRows() []payload.Row { return slices.Repeat([]payload.Row{{Epoch: 1}}
 // open opens the database, and replays the log.
 func (s *listedStore) open(pin func(*DB) error) {
 	s.DB = New(Options{
-		FS: s.fs, Dir: "/states", CacheBytes: 4 << 20, TailBytes: 512 << 10, Logger: slog.New(slog.DiscardHandler),
+		FS: s.fs, Dir: "/states", CacheBytes: 4 << 20, TailBytes: 512 << 10, ReadCacheBytes: 64 << 10, Logger: slog.New(slog.DiscardHandler),
 		Orders: s.orders, Spare: func() error { return nil }, Failed: func(err error) { s.t.Error(err) }, Flushed: func(*Frozen, time.Duration) {},
 	})
 	s.check(s.Open())
@@ -92,7 +92,7 @@ func (s *listedStore) restart() {
 	s.open((*DB).Pin)
 }
 
-// rollBack restarts the store as release 0.8.0 does, which counts the opening and knows no orders.
+// rollBack restarts the store as release 0.8.0 does, which counts the opening and knows no indexes.
 func (s *listedStore) rollBack() {
 	s.crash()
 	s.open(func(d *DB) error {
@@ -153,7 +153,7 @@ func (s *listedStore) saveRecordsOnly() {
 	}))
 }
 
-// read reads the whole order in a snapshot, after which it calls meanwhile. It reports whether the order is complete, and
+// read reads the whole index in a snapshot, after which it calls meanwhile. It reports whether the index is complete, and
 // whether it has exactly the right keys.
 func (s *listedStore) read(backward bool, meanwhile func()) (complete, right bool) {
 	want := slices.SortedFunc(maps.Keys(s.present), func(a, b place) int { return cmp.Or(cmp.Compare(a.key, b.key), cmp.Compare(a.shard, b.shard)) })
@@ -188,16 +188,16 @@ func (s *listedStore) pass(d time.Duration) {
 	synctest.Wait()
 }
 
-// build restarts the store with the order, and lets some time pass.
+// build restarts the store with the index, and lets some time pass.
 func (s *listedStore) build(d time.Duration) {
 	s.orders = [][]byte{[]byte("k")}
 	s.restart()
 	s.pass(d)
 }
 
-// entries counts the entries of all orders in Pebble.
+// entries counts the entries of all indexes in Pebble.
 func (s *listedStore) entries() (n int) {
-	it, err := s.pebble.NewIter(&pebble.IterOptions{LowerBound: []byte{kindMerged}})
+	it, err := s.pebble.NewIter(&pebble.IterOptions{LowerBound: []byte{kindGlobal}})
 	s.check(err)
 	for ok := it.First(); ok; ok = it.Next() {
 		n++
@@ -216,7 +216,7 @@ func (s *listedStore) inTables(text string) bool {
 	})
 }
 
-func TestMergedOrderIsNeverWrong(t *testing.T) {
+func TestGlobalIndexIsNeverWrong(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, 3) {
 		withListedStore(t, func(s *listedStore) {
@@ -354,8 +354,8 @@ func TestBuildContinuesAfterARestart(t *testing.T) {
 func TestCheckReplacesAWrongOrder(t *testing.T) {
 	t.Parallel()
 	for name, plant := range map[string]func(*pebble.DB) error{
-		"missing entry": func(db *pebble.DB) error { return db.Delete(appendMergedKey(nil, 1, numbered(2001)), pebble.NoSync) },
-		"surplus entry": func(db *pebble.DB) error { return db.Set(appendMergedKey(nil, 0, numbered(2001)), nil, pebble.NoSync) },
+		"missing entry": func(db *pebble.DB) error { return db.Delete(appendGlobalKey(nil, 1, numbered(2001)), pebble.NoSync) },
+		"surplus entry": func(db *pebble.DB) error { return db.Set(appendGlobalKey(nil, 0, numbered(2001)), nil, pebble.NoSync) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -380,9 +380,9 @@ func TestCheckKeepsARightOrder(t *testing.T) {
 		s.save()
 		s.build(time.Second)
 		s.put(place{string(numbered(7)), 0}, false)
-		before := s.merged.complete.Load()
+		before := s.global.complete.Load()
 		s.pass(2 * scrubDelay)
-		if s.merged.complete.Load() != before {
+		if s.global.complete.Load() != before {
 			s.t.Error("the order was replaced")
 		}
 	})
@@ -408,13 +408,13 @@ func TestErasureReachesTheOrder(t *testing.T) {
 			s.build(piecePause / 2)
 			s.check(s.betweenCheckpoints(s.t.Context(), func() error {
 				s.o.Room = func() float64 { return 0 } // the build must wait
-				if !bytes.Contains(s.merged.all[0].Next, []byte(secret)) {
+				if !bytes.Contains(s.global.all[0].Next, []byte(secret)) {
 					return errors.New("the build is elsewhere")
 				}
 				return nil
 			}))
 			erase(s)
-			if bytes.Contains(s.merged.all[0].Next, []byte(secret)) {
+			if bytes.Contains(s.global.all[0].Next, []byte(secret)) {
 				s.t.Error("the position of the build has the key")
 			}
 		},
@@ -460,13 +460,14 @@ func TestMergesReportGaps(t *testing.T) {
 		past, err := s.isolate()
 		s.check(err)
 		past.gaps = &gapReports{slowed: make(chan struct{}, 1)}
-		s.check(past.readOrder(s.t.Context(), s.merged.all[0], first, func(int, uint32, []byte, []byte) bool { return true }))
+		s.check(past.readIndex(s.t.Context(), s.global.all[0], first, func(int, uint32, []byte, []byte) bool { return true }))
 		s.check(past.endIsolation())
-		want := keyRange{string(appendMergedBound(nil, []byte("k"))), string(appendMergedKey(nil, 0, numbered(200)))}
-		if got := past.gaps.take(); !maps.Equal(got, map[keyRange]struct{}{want: {}}) {
-			s.t.Errorf("the read has reported the gaps %q, want %q", got, want)
+		from, end := string(appendGlobalBound(nil, []byte("k"))), string(appendGlobalKey(nil, 0, numbered(200)))
+		got := slices.Collect(maps.Keys(past.gaps.take()))
+		if len(got) != 1 || got[0].from != from || got[0].to < end { // the read also passes the live keys of a run
+			s.t.Fatalf("the read has reported the gaps %q, want one from %q to at least %q", got, from, end)
 		}
-		s.gaps.add([]byte(want.from), []byte(want.to))
+		s.gaps.add([]byte(got[0].from), []byte(got[0].to))
 		s.pass(time.Second)
 		s.want(true, true)
 	})

@@ -18,29 +18,29 @@ import (
 )
 
 const (
-	// checkedKeys is the number of an order's keys that one snapshot compares with the records.
+	// checkedKeys is the number of an index's keys that one snapshot compares with the records.
 	checkedKeys = 4096
 	// A check rests checkRest times as long as it works.
 	checkRest = 15
 )
 
-var errOrderDiffers = errors.New("the order differs from the records")
+var errIndexDiffers = errors.New("the order differs from the records")
 
-// checkOrders reviews the complete orders on the schedule of the scrub, until ctx ends.
-func (d *DB) checkOrders(ctx context.Context) {
+// checkIndexes reviews the complete indexes on the schedule of the scrub, until ctx ends.
+func (d *DB) checkIndexes(ctx context.Context) {
 	brief := time.Now().Add(scrubDelay + scrubBrief)
 	for pause := scrubDelay; wake.After(pause, ctx.Done()); pause = scrubEvery {
-		complete := *d.merged.complete.Load()
+		complete := *d.global.complete.Load()
 		for _, prefix := range slices.Sorted(maps.Keys(complete)) {
-			if err := d.reviewOrder(ctx, complete[prefix], brief); err != nil && ctx.Err() == nil {
+			if err := d.reviewIndex(ctx, complete[prefix], brief); err != nil && ctx.Err() == nil {
 				d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot check the order of keys", causeOf(err))
 			}
 		}
 	}
 }
 
-// reviewOrder builds an order again if it differs from the records. Unless a whole check is due, it stops at the given time.
-func (d *DB) reviewOrder(ctx context.Context, o *mergedOrder, brief time.Time) error {
+// reviewIndex builds an index again if it differs from the records. Unless a whole check is due, it stops at the given time.
+func (d *DB) reviewIndex(ctx context.Context, o *globalIndex, brief time.Time) error {
 	var due bool
 	err := d.betweenCheckpoints(ctx, func() error {
 		due = time.Since(time.UnixMilli(o.CheckedAt)).Abs() >= scrubEvery
@@ -56,7 +56,7 @@ func (d *DB) reviewOrder(ctx context.Context, o *mergedOrder, brief time.Time) e
 			err = pause(ctx, min(checkRest*time.Since(start), maxRest))
 		}
 	}
-	if err != nil && !errors.Is(err, errOrderDiffers) {
+	if err != nil && !errors.Is(err, errIndexDiffers) {
 		return err
 	}
 	return d.betweenCheckpoints(ctx, func() error {
@@ -66,7 +66,7 @@ func (d *DB) reviewOrder(ctx context.Context, o *mergedOrder, brief time.Time) e
 		}
 		d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "the order of keys differs from the records, so pages may have been wrong; building it again",
 			slog.String("prefix", string(o.Prefix)), problem.DamageRepaired.Recent())
-		return d.restartOrder(o)
+		return d.restartIndex(o)
 	})
 }
 
@@ -81,18 +81,19 @@ func (s *keySum) add(shard uint32, key []byte) {
 	s.sum += xxhash.Sum64(key) * (2*uint64(shard) + 1)
 }
 
-// checkPiece compares what readers find in a complete order and in the shards, from a key on. It returns the key with which
-// to continue, or nil. It returns errOrderDiffers if there is a difference.
-func (d *DB) checkPiece(ctx context.Context, o *mergedOrder, from []byte) (next []byte, err error) {
+// checkPiece compares what readers find in a complete index and in the shards, from a key on. It returns the key with which
+// to continue, or nil. It returns errIndexDiffers if there is a difference.
+func (d *DB) checkPiece(ctx context.Context, o *globalIndex, from []byte) (next []byte, err error) {
 	past, err := d.isolate()
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, past.endIsolation()) }()
+	past.tails.Load().keys = nil // the check is for Pebble's entries, and would only fill the cache
 	var listed, stored keySum
 	var last []byte
 	keys := storage.KeyRange{From: from, To: prefixEnd(o.Prefix)}
-	err = past.readOrder(ctx, o, storage.Merge{Ranges: []storage.KeyRange{keys}, Limit: math.MaxInt}, func(_ int, shard uint32, key, _ []byte) bool {
+	err = past.readIndex(ctx, o, storage.Merge{Ranges: []storage.KeyRange{keys}, Limit: math.MaxInt}, func(_ int, shard uint32, key, _ []byte) bool {
 		if listed.count >= checkedKeys && !bytes.Equal(key, last) {
 			next = bytes.Clone(key)
 			return false
@@ -111,7 +112,7 @@ func (d *DB) checkPiece(ctx context.Context, o *mergedOrder, from []byte) (next 
 		})
 	}
 	if err == nil && listed != stored {
-		return nil, errOrderDiffers
+		return nil, errIndexDiffers
 	}
 	return next, err
 }

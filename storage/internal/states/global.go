@@ -12,11 +12,11 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// This file has the stored form of merged orders; see "Merged orders" in doc.go.
+// This file has the stored form of global indexes; see "Global indexes" in doc.go.
 
-// kindMerged is followed by the escaped key of a record, by keyEnd, and by the record's shard. The value is empty. These keys
+// kindGlobal is followed by the escaped key of a record, by keyEnd, and by the record's shard. The value is empty. These keys
 // sort after all records, because a checkpoint writes them last.
-const kindMerged = 'u'
+const kindGlobal = 'u'
 
 // Each zero byte of a key is followed by escapedZero, so that keyEnd sorts before every continuation of the key.
 const (
@@ -26,15 +26,15 @@ const (
 )
 
 var (
-	// metaMerged has a storedOrders, unless there are no orders.
-	metaMerged = []byte{kindMeta, 'q'}
-	// metaMaintained has the value of metaOpened from the last opening by a release that maintains orders.
+	// metaGlobal has a storedIndexes, unless there are no indexes.
+	metaGlobal = []byte{kindMeta, 'q'}
+	// metaMaintained has the value of metaOpened from the last opening by a release that maintains indexes.
 	metaMaintained = []byte{kindMeta, 'n'}
 )
 
-// appendMergedBound appends the Pebble key that separates the entries of lower keys from those of the given and higher keys.
-func appendMergedBound(b, key []byte) []byte {
-	b = append(b, kindMerged)
+// appendGlobalBound appends the Pebble key that separates the entries of lower keys from those of the given and higher keys.
+func appendGlobalBound(b, key []byte) []byte {
+	b = append(b, kindGlobal)
 	for {
 		zero := bytes.IndexByte(key, 0)
 		if zero < 0 {
@@ -45,12 +45,12 @@ func appendMergedBound(b, key []byte) []byte {
 	}
 }
 
-func appendMergedKey(b []byte, shard uint32, key []byte) []byte {
-	return binary.BigEndian.AppendUint16(append(appendMergedBound(b, key), keyEnd...), uint16(shard))
+func appendGlobalKey(b []byte, shard uint32, key []byte) []byte {
+	return binary.BigEndian.AppendUint16(append(appendGlobalBound(b, key), keyEnd...), uint16(shard))
 }
 
-// parseMergedKey reverses appendMergedKey, and appends the record's key to b.
-func parseMergedKey(b, stored []byte) (key []byte, shard uint32) {
+// parseGlobalKey reverses appendGlobalKey, and appends the record's key to b.
+func parseGlobalKey(b, stored []byte) (key []byte, shard uint32) {
 	end := len(stored) - shardBytes
 	for i := 1; i < end-len(keyEnd); i++ {
 		b = append(b, stored[i])
@@ -71,48 +71,48 @@ func prefixEnd(prefix []byte) []byte {
 	return nil
 }
 
-// mergedOrder lists the keys of all shards that have a prefix. DB.writing guards the fields that can change.
+// globalIndex lists the keys of all shards that have a prefix. DB.writing guards the fields that can change.
 //
-// Invariant: unless a tail has a key, the order has that key only if Pebble has its record. It has all such keys below Next.
-type mergedOrder struct {
+// Invariant: unless a tail has a key, the index has that key only if Pebble has its record. It has all such keys below Next.
+type globalIndex struct {
 	Prefix []byte `json:"prefix"`
-	// Next is the Pebble key of the record with which the build continues. It is nil if the order is complete.
+	// Next is the Pebble key of the record with which the build continues. It is nil if the index is complete.
 	Next []byte `json:"next,omitempty"`
-	// SavedAt is the Unix time in milliseconds at which the list was stored. Release 0.9.0 keeps the order for 40 days from then.
+	// SavedAt is the Unix time in milliseconds at which the list was stored. Release 0.9.0 keeps the index for 40 days from then.
 	SavedAt int64 `json:"read"`
 	// CheckedAt is the Unix time in milliseconds of the last whole check or build.
 	CheckedAt int64 `json:"checked"`
 }
 
-func (o *mergedOrder) building() bool { return o.Next != nil }
+func (o *globalIndex) building() bool { return o.Next != nil }
 
-// storedOrders is the JSON value of metaMerged.
-type storedOrders struct {
-	// Position is the value of metaPosition for which the orders hold.
+// storedIndexes is the JSON value of metaGlobal.
+type storedIndexes struct {
+	// Position is the value of metaPosition for which the indexes hold.
 	Position []byte         `json:"position"`
-	Orders   []*mergedOrder `json:"orders"`
+	Orders   []*globalIndex `json:"orders"`
 }
 
-// completeOrders has orders by their prefixes. It never changes.
-type completeOrders map[string]*mergedOrder
+// completeIndexes has indexes by their prefixes. It never changes.
+type completeIndexes map[string]*globalIndex
 
-// mergedOrders is a DB's list of its orders.
-type mergedOrders struct {
+// globalIndexes is a DB's list of its indexes.
+type globalIndexes struct {
 	// all is guarded by DB.writing. It is sorted by the prefixes, none of which begins with another.
-	all []*mergedOrder
+	all []*globalIndex
 	// position is the value of metaPosition in Pebble. It is guarded by DB.writing.
 	position []byte
-	// complete has an order only while Pebble has all its entries.
-	complete atomic.Pointer[completeOrders]
-	// voided is set if Pin has deleted the orders of an earlier opening.
+	// complete has an index only while Pebble has all its entries.
+	complete atomic.Pointer[completeIndexes]
+	// voided is set if Pin has deleted the indexes of an earlier opening.
 	voided bool
-	// restarted buffers the signal that a complete order must be built again.
+	// restarted buffers the signal that a complete index must be built again.
 	restarted chan struct{}
 }
 
-// publish shows the complete orders to later snapshots.
-func (m *mergedOrders) publish() {
-	complete := make(completeOrders)
+// publish shows the complete indexes to later snapshots.
+func (m *globalIndexes) publish() {
+	complete := make(completeIndexes)
 	for _, o := range m.all {
 		if !o.building() {
 			complete[string(o.Prefix)] = o
@@ -121,22 +121,22 @@ func (m *mergedOrders) publish() {
 	m.complete.Store(&complete)
 }
 
-// lists reports whether a key belongs to an order. DB.writing must be held.
-func (m *mergedOrders) lists(key []byte) bool {
-	return slices.ContainsFunc(m.all, func(o *mergedOrder) bool { return bytes.HasPrefix(key, o.Prefix) })
+// lists reports whether a key belongs to an index. DB.writing must be held.
+func (m *globalIndexes) lists(key []byte) bool {
+	return slices.ContainsFunc(m.all, func(o *globalIndex) bool { return bytes.HasPrefix(key, o.Prefix) })
 }
 
 // addTo adds the list to a batch, after which Pebble has the given value of metaPosition. DB.writing must be held.
-func (m *mergedOrders) addTo(batch *pebble.Batch, position []byte) error {
+func (m *globalIndexes) addTo(batch *pebble.Batch, position []byte) error {
 	for _, o := range m.all {
 		o.SavedAt = time.Now().UnixMilli()
 	}
-	value, _ := json.Marshal(storedOrders{Position: position, Orders: m.all}) // it has only bytes and numbers
-	return batch.Set(metaMerged, value, nil)
+	value, _ := json.Marshal(storedIndexes{Position: position, Orders: m.all}) // it has only bytes and numbers
+	return batch.Set(metaGlobal, value, nil)
 }
 
-// collect adds those of a shard's sorted items that belong to an order to that order's list. DB.writing must be held.
-func (m *mergedOrders) collect(lists [][]Item, items []Item, shard uint32) {
+// collect adds those of a shard's sorted items that belong to an index to that index's list. DB.writing must be held.
+func (m *globalIndexes) collect(lists [][]Item, items []Item, shard uint32) {
 	for n, o := range m.all {
 		i, _ := slices.BinarySearchFunc(items, o.Prefix, func(it Item, key []byte) int { return bytes.Compare(it.Key, key) })
 		for ; i < len(items) && bytes.HasPrefix(items[i].Key, o.Prefix); i++ {
@@ -150,7 +150,7 @@ func (w *stateWriter) writeListed(lists [][]Item) error {
 	for _, items := range lists {
 		sortItems(items)
 		for i := range items {
-			w.key = appendMergedKey(w.key[:0], items[i].shard, items[i].Key)
+			w.key = appendGlobalKey(w.key[:0], items[i].shard, items[i].Key)
 			if err := w.write(&items[i]); err != nil {
 				return err
 			}
@@ -159,15 +159,15 @@ func (w *stateWriter) writeListed(lists [][]Item) error {
 	return nil
 }
 
-// inheritOrders adopts the stored orders if they have been maintained since they were built. Otherwise it adds their
+// inheritIndexes adopts the stored indexes if they have been maintained since they were built. Otherwise it adds their
 // deletion to a batch. opened is the value of metaOpened before this opening.
-func (d *DB) inheritOrders(batch *pebble.Batch, opened []byte) error {
+func (d *DB) inheritIndexes(batch *pebble.Batch, opened []byte) error {
 	position, err := d.meta(metaPosition)
 	if err != nil {
 		return err
 	}
-	d.merged.position = position
-	value, err := d.meta(metaMerged)
+	d.global.position = position
+	value, err := d.meta(metaGlobal)
 	if value == nil || err != nil {
 		return err
 	}
@@ -175,31 +175,31 @@ func (d *DB) inheritOrders(batch *pebble.Batch, opened []byte) error {
 	if err != nil {
 		return err
 	}
-	var stored storedOrders
+	var stored storedIndexes
 	readable := json.Unmarshal(value, &stored) == nil && !slices.Contains(stored.Orders, nil)
 	if readable && bytes.Equal(stored.Position, position) && bytes.Equal(maintained, opened) && !d.o.Archive {
-		d.merged.all = stored.Orders
+		d.global.all = stored.Orders
 		return nil
 	}
-	d.merged.voided = true
-	return errors.Join(batch.Delete(metaMerged, nil), batch.DeleteRange([]byte{kindMerged}, []byte{kindMerged + 1}, nil))
+	d.global.voided = true
+	return errors.Join(batch.Delete(metaGlobal, nil), batch.DeleteRange([]byte{kindGlobal}, []byte{kindGlobal + 1}, nil))
 }
 
-// addOrders adds the orders that the options have and the database lacks. It stores the list through a batch.
-func (d *DB) addOrders(batch *pebble.Batch) error {
-	m := d.merged
+// addIndexes adds the indexes that the options have and the database lacks. It stores the list through a batch.
+func (d *DB) addIndexes(batch *pebble.Batch) error {
+	m := d.global
 	inherited := len(m.all)
 	for _, prefix := range d.o.Orders {
-		if slices.ContainsFunc(m.all, func(o *mergedOrder) bool { return bytes.Equal(o.Prefix, prefix) }) {
+		if slices.ContainsFunc(m.all, func(o *globalIndex) bool { return bytes.Equal(o.Prefix, prefix) }) {
 			continue
 		}
-		o := &mergedOrder{Prefix: prefix, CheckedAt: time.Now().UnixMilli()}
+		o := &globalIndex{Prefix: prefix, CheckedAt: time.Now().UnixMilli()}
 		if !d.lacksPrefix(prefix) {
 			o.Next = appendStateKey(nil, 0, prefix)
 		}
 		m.all = append(m.all, o)
 	}
-	slices.SortFunc(m.all, func(a, b *mergedOrder) int { return bytes.Compare(a.Prefix, b.Prefix) })
+	slices.SortFunc(m.all, func(a, b *globalIndex) int { return bytes.Compare(a.Prefix, b.Prefix) })
 	m.publish()
 	if len(m.all) == inherited {
 		return nil
