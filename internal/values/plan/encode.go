@@ -328,19 +328,22 @@ func appendFloat(b []byte, f float64, width int) ([]byte, error) {
 // character or byte outside of ASCII.
 func Ordinary(s string) int {
 	const ones, highs = 0x0101010101010101, 0x8080808080808080
-	data, i := unsafe.Slice(unsafe.StringData(s), len(s)), 0
-	for ; i+8 <= len(data); i += 8 {
-		// If all bytes are ASCII, a subtraction sets a high bit if and only if some byte is less
-		// than the value that is subtracted from that byte.
-		w := binary.LittleEndian.Uint64(data[i:])
-		if found := (w | (w - ones*' ') | ((w ^ ones*'"') - ones) | ((w ^ ones*'\\') - ones)) & highs; found != 0 {
-			return i + mathbits.TrailingZeros64(found)/8 // a borrow affects only the later bytes
+	rest := unsafe.Slice(unsafe.StringData(s), len(s))
+	for len(rest) > 8 { // without the equal case, the compiler need not guard against an empty rest
+		// A subtraction sets a high bit if a byte is less than the value that is subtracted from it. An exclusive or with 2 moves the quote
+		// next to the control characters. A byte that is not ASCII keeps its high bit in one of the two differences.
+		w := binary.LittleEndian.Uint64(rest)
+		if found := (((w ^ ones*2) - ones*(' '+1)) | ((w ^ ones*'\\') - ones)) & highs; found != 0 {
+			return len(s) - len(rest) + mathbits.TrailingZeros64(found)/8 // a borrow affects only the later bytes
+		}
+		rest = rest[8:]
+	}
+	for i, c := range rest {
+		if c < ' ' || c >= utf8.RuneSelf || c == '"' || c == '\\' {
+			return len(s) - len(rest) + i
 		}
 	}
-	for i < len(data) && data[i] >= ' ' && data[i] < utf8.RuneSelf && data[i] != '"' && data[i] != '\\' {
-		i++
-	}
-	return i
+	return len(s)
 }
 
 func appendString(b []byte, s string) ([]byte, error) {

@@ -41,6 +41,7 @@ func stringEnd(b []byte, i int) int {
 func valueEnd(b []byte, i int) (end, deepest int) {
 	for depth := 0; i < len(b); {
 		switch c := b[i]; {
+		case '0' <= c && c <= '9': // the most frequent case
 		case depth == 0 && (c == ',' || c == '}' || c == ']' || isSpace(c)):
 			return i, deepest
 		case c == '"':

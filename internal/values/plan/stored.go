@@ -125,6 +125,14 @@ func (m *matcher) take(text string) bool {
 	return true
 }
 
+func (m *matcher) takeByte(c byte) bool {
+	if len(m.rest) == 0 || m.rest[0] != c {
+		return false
+	}
+	m.rest = m.rest[1:]
+	return true
+}
+
 func (m *matcher) value(n *node, depth int) bool {
 	switch {
 	case depth > usualDepth || len(m.rest) == 0:
@@ -133,16 +141,19 @@ func (m *matcher) value(n *node, depth int) bool {
 		end, _ := valueEnd(m.rest, 0)
 		m.rest, m.uncertain = m.rest[end:], true
 		return end > 0
+	case m.rest[0] == '"' && n.kind == kindString:
+		m.rest = m.rest[stringEnd(m.rest, 0):]
+		return true
 	case m.take("null"):
 		return n.kind == kindPointer || n.kind == kindSlice || n.kind == kindMap || n.kind == kindMarshaler
 	case n.kind == kindPointer:
 		return m.value(n.elem, depth+1)
 	case n.kind == kindStruct:
-		return m.take("{") && m.fields(n, depth+1) && m.take("}")
+		return m.takeByte('{') && m.fields(n, depth+1) && m.takeByte('}')
 	case n.kind == kindMap:
-		return m.take("{") && m.elements(n, "}", depth+1)
+		return m.takeByte('{') && m.elements(n, '}', depth+1)
 	case n.kind == kindArray, n.kind == kindSlice && !n.base64:
-		return m.take("[") && m.elements(n, "]", depth+1)
+		return m.takeByte('[') && m.elements(n, ']', depth+1)
 	}
 	end, nesting := valueEnd(m.rest, 0)
 	if m.rest[0] == '{' && n.typ.Kind() == reflect.Struct {
@@ -152,16 +163,16 @@ func (m *matcher) value(n *node, depth int) bool {
 	return end > 0 && (nesting == 0 || n.kind == kindMarshaler)
 }
 
-func (m *matcher) elements(n *node, closing string, depth int) bool {
-	for !m.take(closing) {
+func (m *matcher) elements(n *node, closing byte, depth int) bool {
+	for !m.takeByte(closing) {
 		if n.kind == kindMap {
 			m.rest = m.rest[stringEnd(m.rest, 0):]
-			m.take(":")
+			m.takeByte(':')
 		}
 		if !m.value(n.elem, depth) {
 			return false
 		}
-		m.take(",")
+		m.takeByte(',')
 	}
 	return true
 }
@@ -179,7 +190,7 @@ func (m *matcher) fields(n *node, depth int) bool {
 			fits = m.fields(f.node, depth)
 		case m.take(f.label):
 			fits = m.value(f.node, depth)
-			m.take(",")
+			m.takeByte(',')
 		default:
 			fits = f.omit != nil
 		}
