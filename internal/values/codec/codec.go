@@ -13,16 +13,30 @@ import (
 // Append appends the encoding of m to b. It does not guarantee that strings are valid UTF-8; the
 // node that receives the message rejects invalid strings.
 func Append(b []byte, m proto.Message) ([]byte, error) {
-	of, ok := m.(interface {
-		SizeVT() int
-		MarshalToSizedBufferVT(b []byte) (int, error)
-	})
-	if !ok {
-		return proto.MarshalOptions{}.MarshalAppend(b, m)
+	if of, ok := m.(generated); ok {
+		return appendGenerated(b, of, of.SizeVT())
 	}
-	start, size := len(b), of.SizeVT()
+	return proto.MarshalOptions{}.MarshalAppend(b, m)
+}
+
+// AppendSized is like Append, given the result of [Size].
+func AppendSized(b []byte, m proto.Message, size int) ([]byte, error) {
+	if of, ok := m.(generated); ok {
+		return appendGenerated(b, of, size)
+	}
+	return proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(b, m)
+}
+
+// generated is a message that has generated code for its encoding.
+type generated interface {
+	SizeVT() int
+	MarshalToSizedBufferVT(b []byte) (int, error)
+}
+
+func appendGenerated(b []byte, m generated, size int) ([]byte, error) {
+	start := len(b)
 	b = slices.Grow(b, size)[:start+size]
-	if _, err := of.MarshalToSizedBufferVT(b[start:]); err != nil {
+	if _, err := m.MarshalToSizedBufferVT(b[start:]); err != nil {
 		return b[:start], err
 	}
 	return b, nil

@@ -302,8 +302,10 @@ func (o *operation) answer(err error) {
 	s.origin(&o.op.Origin)
 	start := len(s.out.replies)
 	deferred := e == nil && poll && s.deferPoll(o)
+	size := 0
 	if e == nil && !deferred {
-		e = o.reserveReply()
+		size = o.replySize()
+		e = o.reserveReply(size)
 		if e != nil && e != errQueryReply { // the client hides that error
 			o.spec.metrics.Fail(e.Reason)
 		}
@@ -311,10 +313,11 @@ func (o *operation) answer(err error) {
 	if e == nil && !deferred {
 		s.seal()
 		start = len(s.out.replies)
+		s.out.replies = grow(s.out.replies, size+replyHeader)
 		var encodeErr error
 		if raw := o.passage.Reply; raw != nil {
 			s.out.replies = wire.AppendRawReply(s.out.replies, o.id, o.index, raw)
-		} else if s.out.replies, encodeErr = wire.AppendReply(s.out.replies, o.id, o.index, o.op.Reply); encodeErr != nil {
+		} else if s.out.replies, encodeErr = wire.AppendSizedReply(s.out.replies, o.id, o.index, o.op.Reply, size); encodeErr != nil {
 			e = failure.Wrap(encodeErr, failure.Internal, "cannot encode reply")
 		}
 	}
@@ -335,6 +338,9 @@ func (o *operation) answer(err error) {
 	o.recycle()
 	s.answered(bytes)
 }
+
+// replyHeader is at least what a frame needs for a single operation, besides its reply.
+const replyHeader = 32
 
 // frameReplies is the size of buffered replies at which a new frame is started, because clients
 // limit the size of the messages that they read.

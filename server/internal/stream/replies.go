@@ -25,14 +25,18 @@ func (s *stream) reserveReply(size int) *failure.Error {
 	return refused
 }
 
+// replySize returns the size of the operation's reply.
+func (o *operation) replySize() int {
+	if raw := o.passage.Reply; raw != nil {
+		return len(raw)
+	}
+	return codec.Size(o.op.Reply)
+}
+
 // reserveReply is like stream.reserveReply for any reply of the operation.
-func (o *operation) reserveReply() *failure.Error {
+func (o *operation) reserveReply(size int) *failure.Error {
 	if !o.spec.onlyReads {
 		return nil
-	}
-	size := len(o.passage.Reply)
-	if o.passage.Reply == nil {
-		size = codec.Size(o.op.Reply)
 	}
 	if size > wire.MaxQueryReply && o.isQuery() {
 		return errQueryReply

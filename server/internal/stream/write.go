@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io"
 	"runtime"
-	"slices"
 	"time"
 
 	"github.com/quern-io/quern/server/internal/admit"
@@ -21,11 +20,12 @@ func (o *outgoing) len() int {
 
 // take appends all sections to b and empties them.
 func (o *outgoing) take(b []byte) []byte {
-	b = slices.Grow(b, o.len())
+	b = grow(b, o.len())
 	for _, section := range []*[]byte{&o.origins, &o.sessions, &o.replies, &o.last} {
 		b = append(b, *section...)
 		*section = (*section)[:0]
 		if cap(*section) > keptBuffer {
+			share(*section)
 			*section = nil
 		}
 	}
@@ -137,6 +137,7 @@ func (s *stream) flush() error {
 	s.buffer = last
 	if cap(last) > keptBuffer {
 		s.buffer = nil
+		defer share(last)
 	}
 	var err error
 	for _, b := range sealed {
