@@ -68,8 +68,8 @@ func (ix Index[S, K]) Scan(ctx context.Context, to handles.Invoker, r Range[K]) 
 	return ix.scan(ctx, to, r, 0)
 }
 
-// maxPage is the size of the largest page.
-const maxPage = 10_000
+// maxPage is the size of the largest page, and usualPage is the size up to which Page expects its page to be full.
+const maxPage, usualPage = 10_000, 64
 
 // Page returns the first n matches of [Index.Scan], where n is from 1 to 10,000. To get the following page, pass next
 // as the After of the range. next is empty if there are no further matches.
@@ -82,7 +82,7 @@ func (ix Index[S, K]) Page(
 	if n < 1 || n > maxPage {
 		return nil, "", failure.New(failure.InvalidField, "the size of a page must be from 1 to %d, not %d", maxPage, n)
 	}
-	matches = []Match[S, K]{} // is not null in JSON
+	matches = make([]Match[S, K], 0, min(n, usualPage)) // is not null in JSON
 	for m, err := range ix.scan(ctx, to, r, n+1) {
 		if err != nil {
 			return nil, "", err
@@ -227,7 +227,7 @@ func (q *query) run(ctx context.Context, to handles.Invoker, value unsafe.Pointe
 	}
 	in := &quernv1.KeyServiceFindRequest{
 		Kind: string(ix.of), Index: ix.Name, ValueType: string(ix.Type), From: from, To: until,
-		Backward: q.backward, Tag: q.tag, After: string(q.after), Binary: true,
+		Backward: q.backward, Tag: q.tag, After: string(q.after), Binary: true, Compact: true,
 		Where: q.where, KeysOnly: q.keysOnly, Limit: uint32(q.wanted),
 		StateVersions: states.readable(ix.Name != ""),
 	}

@@ -180,8 +180,21 @@ func (h *handler) evaluate(s *state, q *Query, in unsafe.Pointer, as encoding) (
 	if !isNil(err) {
 		return nil, h.queryFailed(err)
 	}
-	return h.appendReply(nil, out, as)
+	buffer, _ := replyBuffers.Get().(*[]byte)
+	defer replyBuffers.Put(buffer)
+	reply, err := h.appendReply((*buffer)[:0], out, as)
+	if cap(reply) > maxReplyBuffer {
+		return reply, err
+	}
+	*buffer = reply
+	return append([]byte(nil), reply...), err
 }
+
+// replyBuffers has the memory in which the replies of query methods are encoded. A list that grew its own would allocate it
+// several times over.
+var replyBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+const maxReplyBuffer = 64 << 10
 
 // queryFailed is like refused, but keeps the reasons for which a query fails. They cannot mislead the caller, because a
 // query method changes nothing.

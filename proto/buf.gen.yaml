@@ -30,9 +30,15 @@ plugins:
       - quern.v1.GrainServicePollRequest
       - quern.v1.GrainServicePollResponse
       - quern.v1.KeyServiceListResponse
+      - quern.v1.KeyServiceFindRequest
+      - quern.v1.IndexCondition
       - quern.v1.KeyServiceFindResponse
+      - quern.v1.CursorFingerprints
       - quern.v1.FoundGrain
       - quern.v1.LaterValues
+      - quern.v1.KeyServiceTotalRequest
+      - quern.v1.KeyServiceTotalResponse
+      - quern.v1.IndexTotal
       - quern.v1.KeyServiceChangesResponse
       - quern.v1.ChangedGrain
       - quern.v1.KeyRecord

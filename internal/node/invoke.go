@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/paging"
 	"github.com/quern-io/quern/internal/sys/stack"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
@@ -112,7 +113,11 @@ func (n *Node) query(ctx context.Context, op *handles.Operation) error {
 			if err != nil {
 				page, err = queryUpgraded[quernv1.KeyServiceFindResponse](ctx, n.member, op, err)
 			}
+			if op.Passage == nil { // only a stream encodes the page at once
+				paging.Detach(page)
+			}
 			out.Grains, out.Next = page.GetGrains(), page.GetNext()
+			out.Fingerprints = page.GetFingerprints()
 			return err
 		}
 	case *quernv1.KeyServiceTotalRequest:

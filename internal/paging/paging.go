@@ -1,4 +1,4 @@
-// Package paging iterates over paginated results from a node or a client.
+// Package paging has what the nodes and the clients share about pagination: the form of cursors, and the iteration over pages.
 package paging
 
 import (

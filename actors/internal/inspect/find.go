@@ -30,7 +30,7 @@ const (
 	buildPoll    = 10 * time.Millisecond
 )
 
-// FindGrains implements KeyService.Find.
+// FindGrains implements KeyService.Find. The states share memory with the store; see [query.Scanner.Find].
 func (ins *Inspector) FindGrains(
 	ctx context.Context, in *quernv1.KeyServiceFindRequest,
 ) (*quernv1.KeyServiceFindResponse, error) {
@@ -38,8 +38,10 @@ func (ins *Inspector) FindGrains(
 	if err != nil {
 		return nil, err
 	}
-	in = proto.CloneOf(in)
-	in.Limit = cmp.Or(in.GetLimit(), defaultFound)
+	if in.GetLimit() == 0 {
+		in = proto.CloneOf(in)
+		in.Limit = defaultFound
+	}
 	var out *quernv1.KeyServiceFindResponse
 	err = ins.query(ctx, k, in.GetIndex(), func(reads context.Context) (building bool, err error) {
 		out, building, err = ins.scanner.Find(reads, k, in)

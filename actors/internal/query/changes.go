@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/paging"
 	"github.com/quern-io/quern/internal/text/duration"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -131,7 +132,7 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 	if !slices.Contains(k.Indexes(), index) {
 		return nil, failure.New(failure.UnknownMethod, "%s does not track its changes; add TrackChanges to its declaration", in.GetKind())
 	}
-	c, now := cursors{query: fingerprint(k.Name(), kind.Changes)}, s.Time()
+	c, now := paging.Cursors{Query: paging.Fingerprint(k.Name(), kind.Changes)}, s.Time()
 	at, store, err := s.placeOf(c, in.GetAfter(), now)
 	if err != nil {
 		return nil, err
@@ -174,8 +175,8 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 	if complete {
 		at.since = now.UnixMilli()
 	}
-	c.store = s.storeAt(at, shards)
-	out := &quernv1.KeyServiceChangesResponse{Cursor: c.encode(at.encode()), CaughtUp: complete && current && unbuilt == nil}
+	c.Store = s.storeAt(at, shards)
+	out := &quernv1.KeyServiceChangesResponse{Cursor: c.Encode(at.encode()), CaughtUp: complete && current && unbuilt == nil}
 	out.Changes, err = page.finish(ctx, s)
 	return out, err
 }
@@ -217,22 +218,22 @@ func (s *Scanner) storeAt(at place, shards []shardChanges) uint32 {
 			parts = append(parts, shards[i].lineage)
 		}
 	}
-	return fingerprint(parts...)
+	return paging.Fingerprint(parts...)
 }
 
 // placeOf decodes a cursor, and also returns the fingerprint of its store.
-func (s *Scanner) placeOf(c cursors, cursor string, now time.Time) (at place, store uint32, err error) {
+func (s *Scanner) placeOf(c paging.Cursors, cursor string, now time.Time) (at place, store uint32, err error) {
 	if cursor == "" {
 		return place{since: now.UnixMilli(), numbers: make([]uint64, s.Shards)}, 0, nil
 	}
-	position, store, err := c.decode(cursor)
+	position, store, err := c.Decode(cursor)
 	if err != nil {
 		return at, 0, err
 	}
 	at, ok := decodePlace(position)
 	switch {
 	case !ok:
-		return at, 0, errMalformedCursor
+		return at, 0, paging.ErrMalformedCursor
 	case len(at.numbers) != s.Shards:
 		return at, 0, errOtherStore
 	default:

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/paging"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -38,9 +39,9 @@ type Criteria struct {
 	// from and to are the range of positions, and tests are the conditions that the range does not imply.
 	from, to []byte
 	tests    []test
-	// conditions is the result of Conditions.
-	conditions []string
-	merge      merge
+	// given has the tests of all conditions.
+	given []test
+	merge merge
 
 	// position is the last argument of Match. Its field i is position[starts[i]:starts[i+1]].
 	position []byte
@@ -53,7 +54,7 @@ type test struct {
 	first, end     int
 	low, high      []byte
 	equal, negated bool
-	// bound is true for <, <=, > and >=. mayBeNow is true if the constant is a time, in any usual form.
+	// bound is true for <, <=, > and >=. mayBeNow is true if such a bound is a time, in any usual form.
 	bound, mayBeNow bool
 	// set is nil unless the operator is "in". The encoding must then also be one of its members.
 	set *valueSet
@@ -71,29 +72,21 @@ func NewCriteria(index kind.Index, where []*quernv1.IndexCondition, tag string) 
 	}
 	c := &Criteria{index: index, types: strings.Split(string(index.Type), ","), tag: tag}
 	c.starts = make([]int, len(c.types)+1)
-	for _, t := range c.types {
-		c.widths = append(c.widths, widths[t])
+	c.widths = make([]int, len(c.types))
+	for i, t := range c.types {
+		c.widths[i] = widths[t]
 	}
 	for _, condition := range where {
 		t, err := c.newTest(condition)
 		if err != nil {
 			return nil, err
 		}
-		c.tests = append(c.tests, t)
-		if !t.bound {
-			c.conditions = append(c.conditions, t.identity())
-		}
+		c.given = append(c.given, t)
 	}
+	c.tests = slices.Clone(c.given)
 	if err := c.planMerge(c.plan()); err != nil {
 		return nil, err
 	}
-	for _, t := range c.tests {
-		if t.bound && !t.mayBeNow && !c.merge.narrows(&t) {
-			c.conditions = append(c.conditions, t.identity())
-		}
-	}
-	slices.Sort(c.conditions)
-	c.conditions = slices.Compact(c.conditions)
 	return c, nil
 }
 
@@ -106,7 +99,7 @@ func (c *Criteria) clone() *Criteria {
 
 func (t *test) identity() string {
 	if t.set != nil {
-		return fmt.Sprintf("%d in %x", t.first, fingerprint(t.set.sorted...))
+		return fmt.Sprintf("%d in %x", t.first, paging.Fingerprint(t.set.sorted...))
 	}
 	return fmt.Sprintf("%d %d %x %x %t", t.first, t.end, t.low, t.high, t.negated)
 }
@@ -114,7 +107,20 @@ func (t *test) identity() string {
 // Conditions identifies the conditions that must not change between pages, whatever their order and their spelling. It
 // omits the bounds that may follow the clock, and those that only narrow the range. Cursors depend on the result, so its
 // form must not change.
-func (c *Criteria) Conditions() []string { return c.conditions }
+func (c *Criteria) Conditions() (conditions []string) {
+	for _, t := range c.given {
+		if !t.bound {
+			conditions = append(conditions, t.identity())
+		}
+	}
+	for _, t := range c.tests {
+		if t.bound && !t.mayBeNow && !c.merge.narrows(&t) {
+			conditions = append(conditions, t.identity())
+		}
+	}
+	slices.Sort(conditions)
+	return slices.Compact(conditions)
+}
 
 // Lookup returns the index and the type of a field, given its name or its position. It fails with INVALID_FIELD.
 func (c *Criteria) Lookup(field string) (i int, fieldType string, err error) {
@@ -159,7 +165,7 @@ func (c *Criteria) newTest(condition *quernv1.IndexCondition) (t test, err error
 	}
 	t.high = kind.KeyEnd
 	t.bound = strings.ContainsAny(condition.GetOperator(), "<>")
-	t.mayBeNow = c.types[t.end-1] == kind.KeyTime || timePattern.MatchString(condition.GetValue())
+	t.mayBeNow = t.bound && (c.types[t.end-1] == kind.KeyTime || timePattern.MatchString(condition.GetValue()))
 	switch operator := cmp.Or(condition.GetOperator(), "="); operator {
 	case "=", "!=":
 		t.low, t.high = constant, above

@@ -4,23 +4,17 @@
 // the shards. A scan sees only what has been committed; the caller must flush first if the store
 // can lag behind acknowledged writes.
 //
-// # Pages
+// # Lists
 //
-// Keys are spread over the shards by a hash. To build a page, a [Scanner] reads from every shard a
+// Keys are spread over the shards by a hash. To build a page of a list, a [Scanner] reads from every shard a
 // few records that follow the previous page, and merges those records in key order. The page ends
 // as soon as the merge has used up the records that were read from a shard that has further
 // records. Beyond that point, the page could miss keys of that shard.
 //
 // # Queries
 //
-// A page of an index is merged in the same way. A shard's marker says which of its indexes are complete. A query
-// reads it before its entries, and again with the states, so it fails instead of missing a grain while the index is
-// built or removed. It drops an entry that the state's header does not list any more. A query that needs no
-// states reads the index kind.Held instead, as a total does.
-//
-// A page takes one or more rounds, each of which reads the next entries of all shards into a ranking. A round that finds too
-// few matches makes the next one read deeper. If the store has the keys of all shards in one order (storage.Merger), a round
-// takes one search for each range, and stops at its last match; see find_ordered.go.
+// find.go describes the steps of a page. A shard's marker says which of its indexes are complete. A query reads it before its
+// entries, and again with the states, so it fails instead of missing a grain while the index is built or removed.
 //
 // # Snapshots and windows
 //
@@ -61,7 +55,7 @@
 // Each grain must count exactly once, although its entries move while they are read. So a tally takes the keys that a
 // shard had at one moment (storage.KeyScanner). At that moment, a grain that a transaction holds has the entries of
 // both outcomes. Such a grain also has an entry in the index kind.Held, by which the tally leaves it out. The caller
-// adds it once the outcome is known. A small total reads the same three ranges from the orders across shards instead.
+// adds it once the outcome is known. A small total reads the same three ranges from the global indexes instead.
 //
 // # Stores that are not shared
 //

@@ -89,20 +89,61 @@ func (s *Scanner) findHits(ctx context.Context, q *query, limit int, readsHolds 
 	skipped := min(q.skip, int64(len(r.matches.entries)))
 	q.skip -= skipped
 	rest := r.matches.after(int(skipped))
-	all := make([]hit, len(rest)) // one allocation for all
-	hits = make([]*hit, len(rest))
-	for i, e := range rest {
-		position := bytes.Clone(r.matches.at(e).position)
-		if !q.where.split(position) {
-			return nil, nil, ErrEntry
-		}
-		all[i] = hit{shard: e.shard, position: position, key: string(q.where.Key())}
-		if i < len(r.states) {
-			all[i].record = r.states[i]
-		}
-		hits[i] = &all[i]
+	hits, err = r.hitsOf(rest)
+	return hits, r.matches.end.position, err
+}
+
+// hitsOf returns the hits for some of the matches. They outlast the ranking.
+func (r *round) hitsOf(matches []ranked) ([]*hit, error) {
+	size := 0
+	for _, e := range matches {
+		size += int(e.end - e.start)
 	}
-	return hits, r.matches.end.position, nil
+	where, positions := r.query.where, make([]byte, 0, size)
+	hits := r.query.newHits(len(matches))
+	for i, e := range matches {
+		h, start := hits[i], len(positions)
+		positions = append(positions, r.matches.at(e).position...)
+		h.shard, h.position = e.shard, slices.Clip(positions[start:])
+		if !where.split(h.position) {
+			return nil, ErrEntry
+		}
+		h.key = sharedString(where.Key())
+		if i < len(r.states) {
+			h.record = r.states[i]
+		}
+	}
+	return hits, nil
+}
+
+// hitBuffer is the memory for the hits of one round, which would otherwise be a quarter of all that a page allocates.
+type hitBuffer struct {
+	hits []hit
+	list []*hit
+}
+
+var hitBuffers = sync.Pool{New: func() any { return new(hitBuffer) }}
+
+// newHits returns some zero hits.
+func (q *query) newHits(n int) []*hit {
+	b := q.spare
+	q.spare = nil
+	if b == nil || n > firstHits {
+		b = new(hitBuffer)
+	}
+	clear(b.hits) // a repeated read has left them
+	b.hits, b.list = slices.Grow(b.hits[:0], n)[:n], slices.Grow(b.list[:0], n)[:n]
+	for i := range b.hits {
+		b.list[i] = &b.hits[i]
+	}
+	return b.list
+}
+
+// release must be called only once nothing uses the hits. After an error, the goroutine of eachState still may.
+func (b *hitBuffer) release() {
+	clear(b.hits)
+	b.hits = b.hits[:0]
+	hitBuffers.Put(b)
 }
 
 // ranges returns the keys that are still to be read, in ascending ranges. They may include the tail of q.after.
@@ -309,6 +350,6 @@ func (r *round) removeOutdated(ctx context.Context) error {
 		}
 		doubtful, unread = doubtful[len(read):], unread[len(read):]
 	}
-	r.matches.entries = kept
+	r.matches.entries, r.matches.unsorted = kept, true
 	return nil
 }

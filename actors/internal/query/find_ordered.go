@@ -15,7 +15,7 @@ import (
 
 // This file has the rounds whose entries arrive in the query's order, so that they can stop at their last match.
 
-// Orders returns the prefixes for which the queries of a kind call storage.Merger: its states, each index with its equal values,
+// Orders returns the prefixes whose global indexes the queries of a kind read (storage.Merger): its states, each index with its equal values,
 // and its holds.
 func Orders(k kind.Indexer) [][]byte {
 	prefixes := [][]byte{record.AppendStateKey(nil, k.Name(), "")}
@@ -30,7 +30,7 @@ func Orders(k kind.Indexer) [][]byte {
 	return prefixes
 }
 
-// readMerged is read for a store that has the keys of all shards in one order. If it returns errors.ErrUnsupported, it
+// readMerged is read for a store that has a global index. If it returns errors.ErrUnsupported, it
 // has not changed the ranking.
 func (r *round) readMerged(ctx context.Context, ranges []storage.KeyRange) error {
 	q := r.query
@@ -74,7 +74,7 @@ func (r *round) completesPage(m storage.Merge) bool {
 	return m.Values && r.scanner.memoOf(q.kind.Name()).oneGroup(r.matches.most)
 }
 
-// mergeHolds fills r.held from an order of all shards. It reports false if the round must read each shard for that.
+// mergeHolds fills r.held from the global index. It reports false if the round must read each shard for that.
 func (r *round) mergeHolds(ctx context.Context) (done bool, _ error) {
 	if r.held == nil {
 		return true, nil

@@ -177,8 +177,8 @@ func foresee(hits []*hit, held []*heldKey) {
 			continue
 		}
 		for _, h := range hits {
-			if e, _, _ := record.CutHeader(h.state); h.key == of.key && bytes.Equal(e.Hold, of.hold) {
-				h.state = of.record
+			if e, _, _ := record.CutHeader(h.record); h.key == of.key && bytes.Equal(e.Hold, of.hold) {
+				h.record = of.record
 			}
 		}
 	}

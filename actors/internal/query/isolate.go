@@ -125,7 +125,7 @@ func (s *Scanner) decideHolds(ctx context.Context, name string, hits []*hit) err
 	}
 	byHome := make(map[uint32][]heldHit)
 	for _, h := range hits {
-		hold, err := record.HoldOf(h.state)
+		hold, err := record.HoldOf(h.record)
 		if err != nil {
 			return unreadableState(name, h.key, err)
 		}
@@ -148,7 +148,7 @@ func (s *Scanner) decideHolds(ctx context.Context, name string, hits []*hit) err
 			named := record.HoldName(name, h.key, h.hold)
 			commits := func(d *storev1.Decision) bool { return record.Commits(d, h.hold.GetAttempt().GetNumber(), named) }
 			if slices.ContainsFunc(decisions, commits) {
-				h.state = record.EndHold(h.state, h.hold.GetEffects())
+				h.record = record.EndHold(h.record, h.hold.GetEffects())
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/stack"
 )
 
 // errRestart is not temporary, so that the handler returns instead of retrying.
@@ -105,11 +106,14 @@ func (s *Scanner) Read(ctx context.Context, r Reading) (building bool, err error
 	case <-ctx.Done():
 		return false, ctx.Err()
 	}
-	if !m.absent {
-		building, err = m.read(ctx, s, r)
-	}
-	absent, shown := m.absent, m.shown
-	<-m.turn
+	var absent, shown bool
+	func() {
+		defer func() { <-m.turn }() // the handler may recover from a panic
+		if !m.absent {
+			building, err = m.read(ctx, s, r)
+		}
+		absent, shown = m.absent, m.shown
+	}()
 	if absent {
 		return r.alone(ctx)
 	}
@@ -172,7 +176,7 @@ func (m *Moment) release() error {
 	if m.open == nil {
 		return nil
 	}
-	close(m.open.reads)
+	close(m.open.released)
 	<-m.open.ended
 	err := m.open.err
 	m.open = nil
@@ -182,51 +186,46 @@ func (m *Moment) release() error {
 	return err
 }
 
-// openSnapshot is a goroutine that has a snapshot, and runs reads on it.
+// openSnapshot is a snapshot that a goroutine keeps open. The reads run on their callers' goroutines, whose stacks have grown already.
 type openSnapshot struct {
 	purging bool // the result of Scanner.Purging before the snapshot
-	reads   chan func(context.Context)
+	// idle has the snapshot's context while the snapshot is open and no read has it. Its capacity is 1.
+	idle     chan context.Context
+	released chan struct{}
 	// ended is closed after err has been set, which is nil unless the store has failed.
 	ended chan struct{}
 	err   error
 }
 
 func (s *Scanner) openSnapshot(ctx context.Context, name string) *openSnapshot {
-	o := &openSnapshot{purging: s.Purging(), reads: make(chan func(context.Context)), ended: make(chan struct{})}
+	o := &openSnapshot{purging: s.Purging(), idle: make(chan context.Context, 1), released: make(chan struct{}), ended: make(chan struct{})}
 	go func() {
 		defer close(o.ended)
-		o.err = s.pin(ctx, name, o.serve)
+		stack.Reserve[[4 << 10]byte]()
+		o.err = s.pin(ctx, name, o.keep)
 	}()
 	return o
 }
 
-func (o *openSnapshot) serve(ctx context.Context) {
-	for {
-		select {
-		case read, ok := <-o.reads:
-			if !ok {
-				return
-			}
-			read(ctx)
-		case <-ctx.Done():
-			return
-		}
+// keep offers the snapshot until that is released or its context ends, and then waits for the read that has it.
+func (o *openSnapshot) keep(ctx context.Context) {
+	o.idle <- ctx
+	select {
+	case <-o.released:
+	case <-ctx.Done():
 	}
+	<-o.idle
 }
 
 // run calls read unless the snapshot has ended, and reports whether it did. The context of read ends with ctx.
 func (o *openSnapshot) run(ctx context.Context, read func(context.Context)) bool {
-	done := make(chan struct{})
-	limited := func(reads context.Context) {
-		defer close(done)
-		reads, cancel := context.WithCancel(reads)
+	select {
+	case pinned := <-o.idle:
+		defer func() { o.idle <- pinned }()
+		reads, cancel := context.WithCancel(pinned)
 		defer cancel()
 		defer context.AfterFunc(ctx, cancel)()
 		read(reads)
-	}
-	select {
-	case o.reads <- limited:
-		<-done
 		return true
 	case <-o.ended:
 		return false

@@ -18,6 +18,8 @@ type ranking struct {
 	most     int
 	entries  []ranked
 	text     []byte // the positions
+	// unsorted is false while the entries are in order.
+	unsorted bool
 	// end has no position if there is no such bound.
 	end sortKey
 }
@@ -54,7 +56,7 @@ func newRanking(most int, backward bool) *ranking {
 // clear removes all positions, and the end.
 func (r *ranking) clear() {
 	r.entries, r.text = r.entries[:0], r.text[:0]
-	r.end = sortKey{}
+	r.end, r.unsorted = sortKey{}, false
 }
 
 // release makes the results of at invalid.
@@ -74,6 +76,9 @@ func (r *ranking) endAt(p sortKey) {
 }
 
 func (r *ranking) add(shard uint32, p sortKey) {
+	if n := len(r.entries); n > 0 && !r.unsorted {
+		r.unsorted = p.compare(r.at(r.entries[n-1]), r.backward) < 0
+	}
 	r.store(shard, p)
 	if len(r.text) >= rankingBytes {
 		r.most = min(r.most, len(r.entries)/2)
@@ -98,7 +103,9 @@ func (r *ranking) store(shard uint32, p sortKey) {
 
 // trim leaves at most r.most entries, none of which is beyond the end.
 func (r *ranking) trim() {
-	r.entries = slices.DeleteFunc(r.entries, func(e ranked) bool { return r.beyondEnd(r.at(e)) })
+	if n := len(r.entries); r.unsorted || (n > 0 && r.beyondEnd(r.at(r.entries[n-1]))) {
+		r.entries = slices.DeleteFunc(r.entries, func(e ranked) bool { return r.beyondEnd(r.at(e)) })
+	}
 	if len(r.entries) > r.most {
 		r.divide(r.most - 1)
 		r.entries = r.entries[:r.most]
@@ -112,12 +119,17 @@ func (r *ranking) after(n int) []ranked {
 		r.divide(n)
 	}
 	rest := r.entries[n:]
-	slices.SortFunc(rest, func(a, b ranked) int { return r.at(a).compare(r.at(b), r.backward) })
+	if r.unsorted {
+		slices.SortFunc(rest, func(a, b ranked) int { return r.at(a).compare(r.at(b), r.backward) })
+	}
 	return rest
 }
 
 // divide moves the entry of rank n to that index, and the earlier entries in front of it (Hoare's quickselect).
 func (r *ranking) divide(n int) {
+	if !r.unsorted {
+		return
+	}
 	all := r.entries
 	for low, high := 0, len(all)-1; low < high; {
 		pivot := r.at(all[low+rand.IntN(high-low+1)])

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -23,7 +24,7 @@ type hit struct {
 	// position is the entry's key after the prefix of its index: the value, followed by the grain's key.
 	position []byte
 	key      string
-	// record is the grain's record in the query's snapshot, or nil if that has not been read yet.
+	// record is the grain's record, or nil if that has not been read yet. It may be the store's memory, and must not be modified.
 	record []byte
 
 	// readHits sets header and state, and present replaces state with its form for the client.
@@ -33,6 +34,9 @@ type hit struct {
 	// later has the grain's further positions in a query that lists them.
 	later [][]byte
 }
+
+// value returns the encoding of the value under which the grain was found. It is empty in the index of the keys.
+func (h *hit) value() []byte { return h.position[:len(h.position)-len(h.key)] }
 
 const (
 	// hitBytes is the size of the states at which a page ends.
@@ -72,7 +76,9 @@ func (s *Scanner) readHits(ctx context.Context, name string, hits []*hit, shards
 			}
 		}
 		typical := size/read + 1
-		memo.firstHits.Store(int64(min(hitBytes/typical+1, firstHits)))
+		if first := int64(min(hitBytes/typical+1, firstHits)); first != memo.firstHits.Load() { // all processors share it
+			memo.firstHits.Store(first)
+		}
 		if next = (hitBytes-size)/typical + 1; s.Remote {
 			next = min(next, remoteHits)
 		}
@@ -93,9 +99,97 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 			return err
 		}
 	}
+	s.peek(ctx, name, hits)
+	if err := s.surveyGroup(ctx, name, hits, shards, marked); err != nil {
+		return err
+	}
+	held, err := s.cutHeaders(name, hits)
+	switch {
+	case err != nil || held == nil:
+		return err
+	case isolated(ctx):
+		err = s.decideHolds(ctx, name, hits)
+	default:
+		if err = s.awaitHolds(ctx, name, held); err == nil {
+			forgetRecords(hits)
+			err = s.surveyGroup(ctx, name, hits, shards, marked) // the markers must be read after the states
+			foresee(hits, held)
+		}
+	}
+	if err == nil {
+		_, err = s.cutHeaders(name, hits)
+	}
+	return err
+}
+
+// cutHeaders sets the header and the state of each hit from its record, and returns the grains that have holds. A grain that has
+// expired gets neither a state nor entries.
+func (s *Scanner) cutHeaders(name string, hits []*hit) (held []*heldKey, err error) {
+	now := s.Time().UnixMilli()
+	for _, h := range hits {
+		if h.header, h.state, err = record.CutHeader(h.record); err != nil {
+			return nil, unreadableState(name, h.key, err)
+		}
+		h.state, _ = kind.CutMark(h.state)
+		if kind.Expired(h.state, now) {
+			h.state, h.header.Entries = nil, nil
+		}
+		if h.header.Hold != nil {
+			held = noteHold(held, h.shard, h.key, h.record)
+		}
+	}
+	return held, nil
+}
+
+func forgetRecords(hits []*hit) {
+	for _, h := range hits {
+		h.record = nil
+	}
+}
+
+// peekBuffer is the memory for one call of storage.Peeker.
+type peekBuffer struct {
+	keys   []byte
+	probes [32]storage.Probe
+	values [32][]byte
+}
+
+var peekBuffers = sync.Pool{New: func() any { return new(peekBuffer) }}
+
+// peek gives the hits the records that the snapshot has in memory.
+func (s *Scanner) peek(ctx context.Context, name string, hits []*hit) {
+	store, ok := s.Records.(storage.Peeker)
+	if !ok || len(hits) == 0 || !isolated(ctx) {
+		return
+	}
+	b, _ := peekBuffers.Get().(*peekBuffer)
+	defer peekBuffers.Put(b)
+	for group := range slices.Chunk(hits, len(b.probes)) {
+		b.keys = b.keys[:0]
+		for i, h := range group {
+			start := len(b.keys)
+			b.keys = record.AppendStateKey(b.keys, name, h.key)
+			b.probes[i].Shard, b.probes[i].From = h.shard, b.keys[start:]
+		}
+		values := b.values[:len(group)]
+		store.Peek(ctx, b.probes[:len(group)], values)
+		for i, h := range group {
+			if h.record == nil {
+				h.record = values[i]
+			}
+		}
+		clear(values)
+	}
+}
+
+// surveyGroup reads the records that some hits still lack, and then the markers of some shards.
+func (s *Scanner) surveyGroup(ctx context.Context, name string, hits []*hit, shards []uint32, marked markers) error {
 	type read struct {
 		order uint64 // twice the shard, plus 1 for its marker
 		hit   *hit   // nil for a marker
+	}
+	if len(shards) == 0 && !slices.ContainsFunc(hits, func(h *hit) bool { return h.record == nil }) {
+		return nil
 	}
 	reads := make([]read, 0, len(hits)+len(shards))
 	for _, h := range hits {
@@ -122,53 +216,22 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 		}
 	}
 	memo := s.memoOf(name)
-	survey := func() error {
-		var size atomic.Int64
+	var size atomic.Int64
+	if len(shards) > 0 {
 		clear(marked)
-		for _, h := range hits {
-			h.state = h.record
-		}
-		err := s.survey(ctx, probes, func(i int, _, value []byte) {
-			if h := reads[i].hit; h == nil {
-				marked[probes[i].Shard] = memo.marker(probes[i].Shard, value)
-			} else if size.Add(int64(len(value))) <= groupBytes || len(hits) == 1 {
-				h.state = bytes.Clone(value)
-			}
-		})
-		if err == nil && size.Load() > groupBytes && len(hits) > 1 {
-			return errGroupTooLarge
-		}
-		return err
 	}
-	err := survey()
-	var held []*heldKey
-	for _, h := range hits {
-		held = noteHold(held, h.shard, h.key, h.state)
-	}
-	switch {
-	case err != nil || held == nil:
-	case isolated(ctx):
-		err = s.decideHolds(ctx, name, hits)
-	default:
-		if err = s.awaitHolds(ctx, name, held); err == nil {
-			err = survey() // the markers must be read after the states
-			foresee(hits, held)
+	err := s.survey(ctx, probes, func(i int, _, value []byte) {
+		if h := reads[i].hit; h == nil {
+			marked[probes[i].Shard] = memo.marker(probes[i].Shard, value)
+		} else if size.Add(int64(len(value))) <= groupBytes || len(hits) == 1 {
+			h.record = bytes.Clone(value)
 		}
+	})
+	if err == nil && size.Load() > groupBytes && len(hits) > 1 {
+		forgetRecords(hits)
+		return errGroupTooLarge
 	}
-	if err != nil {
-		return err
-	}
-	now := s.Time().UnixMilli()
-	for _, h := range hits {
-		if h.header, h.state, err = record.CutHeader(h.state); err != nil {
-			return unreadableState(name, h.key, err)
-		}
-		h.state, _ = kind.CutMark(h.state)
-		if kind.Expired(h.state, now) {
-			h.state, h.header.Entries = nil, nil
-		}
-	}
-	return nil
+	return err
 }
 
 // present converts the states of hits for a client.
@@ -183,7 +246,7 @@ func (s *Scanner) present(ctx context.Context, k kind.Indexer, hits []*hit, bina
 		}
 	}
 	return s.eachState(ctx, k.Name(), others, func(h *hit) error {
-		state, isJSON, err := k.Present(h.state, binary)
+		state, isJSON, err := k.Present(bytes.Clone(h.state), binary) // the program's code must not get the store's memory
 		if err != nil {
 			return err
 		}

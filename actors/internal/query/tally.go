@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -245,10 +246,21 @@ func (t *Tally) scanRanges(ctx context.Context, store storage.Reader, shards []u
 	return err
 }
 
-// fewEntries is the number of entries up to which the orders across shards are cheaper than a search in each shard.
+// fewEntries is the number of entries up to which the global indexes are cheaper than a search in each shard.
 const fewEntries = 256
 
-// scanMerged is like Scan for all shards, but reads their orders. It reports false, and changes nothing, if the store lacks one
+// mergeBuffer has the entries that scanMerged has read, until it knows that they are few enough.
+type mergeBuffer struct {
+	entries   []mergedEntry
+	positions []byte
+}
+
+// mergedEntry has the index of an entry's source, and the end of its position in mergeBuffer.positions.
+type mergedEntry struct{ source, end int }
+
+var mergeBuffers = sync.Pool{New: func() any { return new(mergeBuffer) }}
+
+// scanMerged is like Scan for all shards, but reads their global indexes. It reports false, and changes nothing, if the store lacks one
 // of those, or if there are too many entries.
 func (t *Tally) scanMerged(ctx context.Context, store storage.Reader) (done bool, _ error) {
 	type source struct {
@@ -267,25 +279,26 @@ func (t *Tally) scanMerged(ctx context.Context, store storage.Reader) (done bool
 		from, to := t.criteria.Range(equal)
 		sources = append(sources, source{equal, []storage.KeyRange{{From: from, To: to}}, t.noteEqual})
 	}
-	type entry struct{ source, end int } // end is where its position ends in positions
-	entries, positions := make([]entry, 0, fewEntries/2), make([]byte, 0, 16*fewEntries)
+	b, _ := mergeBuffers.Get().(*mergeBuffer)
+	defer mergeBuffers.Put(b)
+	b.entries, b.positions = b.entries[:0], b.positions[:0]
 	for i, s := range sources {
 		m := storage.Merge{Prefix: s.prefix, Ranges: s.ranges, Limit: fewEntries + 1}
 		err := m.Run(ctx, store, func(_ int, _ uint32, key, _ []byte) bool {
-			positions = append(positions, key[len(s.prefix):]...)
-			entries = append(entries, entry{i, len(positions)})
-			return len(entries) <= fewEntries
+			b.positions = append(b.positions, key[len(s.prefix):]...)
+			b.entries = append(b.entries, mergedEntry{i, len(b.positions)})
+			return len(b.entries) <= fewEntries
 		})
 		if errors.Is(err, errors.ErrUnsupported) {
 			return false, nil
 		}
-		if err != nil || len(entries) > fewEntries {
+		if err != nil || len(b.entries) > fewEntries {
 			return false, err
 		}
 	}
 	start := 0
-	for _, e := range entries {
-		if err := sources[e.source].take(positions[start:e.end]); err != nil {
+	for _, e := range b.entries {
+		if err := sources[e.source].take(b.positions[start:e.end]); err != nil {
 			return false, err
 		}
 		start = e.end

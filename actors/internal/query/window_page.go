@@ -202,7 +202,9 @@ func (c *pageContents) insert(ctx context.Context, hits []*hit) error {
 	for i, h := range hits {
 		// Each row has its own memory, so that it does not keep the rows that were read with it.
 		added := row{position: bytes.Clone(h.position), grain: proto.CloneOf(out.GetGrains()[i])}
-		added.grain.State = strings.Clone(added.grain.GetState())
+		for _, text := range []*string{&added.grain.Key, &added.grain.Value, &added.grain.Cursor, &added.grain.State} {
+			*text = strings.Clone(*text)
+		}
 		added.grain.BinaryValue = added.position[:len(h.position)-len(h.key)]
 		at, _ := slices.BinarySearchFunc(c.rows, added, func(a, b row) int { return c.query.order(a.position, b.position) })
 		c.rows = slices.Insert(c.rows, at, added)

@@ -121,8 +121,11 @@ func TestPageInATagReadsEachStateOnce(t *testing.T) {
 func TestPageLooksUpNoMarkers(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
-		if n := searches(r, byCity, grains.Range[string]{}, "k00", "k10"); n != 1+3 { // Page asks for one more match
-			t.Errorf("the page took %d searches, want one for the range and one for each state", n)
+		bubble.Pass(time.Minute)               // no checkpoint may drop the caches
+		for _, most := range []int{1 + 3, 1} { // Page asks for one more match
+			if n := searches(r, byCity, grains.Range[string]{}, "k00", "k10"); n > most {
+				t.Errorf("the page took %d searches, want one for the range and one for each state that is not in memory", n)
+			}
 		}
 	})
 }

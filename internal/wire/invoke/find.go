@@ -53,6 +53,7 @@ func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindReque
 				return nil, "", err
 			}
 			limit = min(10*limit, KeyPage)
+			paging.AddCursors(out, in.GetBackward())
 			return out.GetGrains(), out.GetNext(), nil
 		})
 		met := make(paging.Met)

@@ -56,7 +56,10 @@ type KeyServiceFindRequest struct {
 	KeysOnly bool `protobuf:"varint,13,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// If set, grains have the field `later`, with which a loop over the pages can skip the grains that have
 	// moved in the index. The node then reads the grains' records even for `keys_only`.
-	LaterValues   bool `protobuf:"varint,14,opt,name=later_values,json=laterValues,proto3" json:"later_values,omitempty"`
+	LaterValues bool `protobuf:"varint,14,opt,name=later_values,json=laterValues,proto3" json:"later_values,omitempty"`
+	// If set, the node may send a compact page, whose grains have `binary_value` instead of `value` and `cursor`.
+	// With `later_values`, they also have `value`. Only Quern's Go packages can derive the rest.
+	Compact       bool `protobuf:"varint,15,opt,name=compact,proto3" json:"compact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -185,6 +188,13 @@ func (x *KeyServiceFindRequest) GetKeysOnly() bool {
 func (x *KeyServiceFindRequest) GetLaterValues() bool {
 	if x != nil {
 		return x.LaterValues
+	}
+	return false
+}
+
+func (x *KeyServiceFindRequest) GetCompact() bool {
+	if x != nil {
+		return x.Compact
 	}
 	return false
 }
@@ -482,7 +492,9 @@ type KeyServiceFindResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Grains []*FoundGrain          `protobuf:"bytes,1,rep,name=grains,proto3" json:"grains,omitempty"`
 	// The value to pass as `after` to get the next page. Empty on the last page.
-	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	Next string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	// Set if the page is compact.
+	Fingerprints  *CursorFingerprints `protobuf:"bytes,3,opt,name=fingerprints,proto3" json:"fingerprints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -531,6 +543,74 @@ func (x *KeyServiceFindResponse) GetNext() string {
 	return ""
 }
 
+func (x *KeyServiceFindResponse) GetFingerprints() *CursorFingerprints {
+	if x != nil {
+		return x.Fingerprints
+	}
+	return nil
+}
+
+// CursorFingerprints are the parts that all cursors of a query have in common.
+type CursorFingerprints struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Store         uint32                 `protobuf:"fixed32,1,opt,name=store,proto3" json:"store,omitempty"`
+	Query         uint32                 `protobuf:"fixed32,2,opt,name=query,proto3" json:"query,omitempty"`
+	Conditions    uint32                 `protobuf:"fixed32,3,opt,name=conditions,proto3" json:"conditions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CursorFingerprints) Reset() {
+	*x = CursorFingerprints{}
+	mi := &file_quern_v1_key_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CursorFingerprints) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CursorFingerprints) ProtoMessage() {}
+
+func (x *CursorFingerprints) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CursorFingerprints.ProtoReflect.Descriptor instead.
+func (*CursorFingerprints) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *CursorFingerprints) GetStore() uint32 {
+	if x != nil {
+		return x.Store
+	}
+	return 0
+}
+
+func (x *CursorFingerprints) GetQuery() uint32 {
+	if x != nil {
+		return x.Query
+	}
+	return 0
+}
+
+func (x *CursorFingerprints) GetConditions() uint32 {
+	if x != nil {
+		return x.Conditions
+	}
+	return 0
+}
+
 type FoundGrain struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -543,7 +623,7 @@ type FoundGrain struct {
 	Cursor string `protobuf:"bytes,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	// The version of the kind's state type in which the state is given.
 	StateVersion uint32 `protobuf:"varint,6,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
-	// The value as it is encoded in the index. A node sets it only for its own query methods.
+	// The value as it is encoded in the index. A node sets it only in a compact page, and for its own query methods.
 	BinaryValue []byte `protobuf:"bytes,7,opt,name=binary_value,json=binaryValue,proto3" json:"binary_value,omitempty"`
 	// Set for the first match of each grain on a page, if the request has `later_values`. If the query finds the
 	// grain again under a value that is not listed here, the grain has got that value in the meantime. Nodes of
@@ -555,7 +635,7 @@ type FoundGrain struct {
 
 func (x *FoundGrain) Reset() {
 	*x = FoundGrain{}
-	mi := &file_quern_v1_key_proto_msgTypes[6]
+	mi := &file_quern_v1_key_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -567,7 +647,7 @@ func (x *FoundGrain) String() string {
 func (*FoundGrain) ProtoMessage() {}
 
 func (x *FoundGrain) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[6]
+	mi := &file_quern_v1_key_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -580,7 +660,7 @@ func (x *FoundGrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundGrain.ProtoReflect.Descriptor instead.
 func (*FoundGrain) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *FoundGrain) GetKey() string {
@@ -650,7 +730,7 @@ type LaterValues struct {
 
 func (x *LaterValues) Reset() {
 	*x = LaterValues{}
-	mi := &file_quern_v1_key_proto_msgTypes[7]
+	mi := &file_quern_v1_key_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -662,7 +742,7 @@ func (x *LaterValues) String() string {
 func (*LaterValues) ProtoMessage() {}
 
 func (x *LaterValues) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[7]
+	mi := &file_quern_v1_key_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -675,7 +755,7 @@ func (x *LaterValues) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterValues.ProtoReflect.Descriptor instead.
 func (*LaterValues) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *LaterValues) GetValues() []string {
@@ -702,7 +782,7 @@ type KeyServiceChangesRequest struct {
 
 func (x *KeyServiceChangesRequest) Reset() {
 	*x = KeyServiceChangesRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[8]
+	mi := &file_quern_v1_key_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -714,7 +794,7 @@ func (x *KeyServiceChangesRequest) String() string {
 func (*KeyServiceChangesRequest) ProtoMessage() {}
 
 func (x *KeyServiceChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[8]
+	mi := &file_quern_v1_key_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -727,7 +807,7 @@ func (x *KeyServiceChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceChangesRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceChangesRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KeyServiceChangesRequest) GetKind() string {
@@ -780,7 +860,7 @@ type KeyServiceChangesResponse struct {
 
 func (x *KeyServiceChangesResponse) Reset() {
 	*x = KeyServiceChangesResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[9]
+	mi := &file_quern_v1_key_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -792,7 +872,7 @@ func (x *KeyServiceChangesResponse) String() string {
 func (*KeyServiceChangesResponse) ProtoMessage() {}
 
 func (x *KeyServiceChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[9]
+	mi := &file_quern_v1_key_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -805,7 +885,7 @@ func (x *KeyServiceChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceChangesResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceChangesResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KeyServiceChangesResponse) GetChanges() []*ChangedGrain {
@@ -846,7 +926,7 @@ type ChangedGrain struct {
 
 func (x *ChangedGrain) Reset() {
 	*x = ChangedGrain{}
-	mi := &file_quern_v1_key_proto_msgTypes[10]
+	mi := &file_quern_v1_key_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -858,7 +938,7 @@ func (x *ChangedGrain) String() string {
 func (*ChangedGrain) ProtoMessage() {}
 
 func (x *ChangedGrain) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[10]
+	mi := &file_quern_v1_key_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -871,7 +951,7 @@ func (x *ChangedGrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangedGrain.ProtoReflect.Descriptor instead.
 func (*ChangedGrain) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ChangedGrain) GetKey() string {
@@ -934,7 +1014,7 @@ type KeyServiceGetRequest struct {
 
 func (x *KeyServiceGetRequest) Reset() {
 	*x = KeyServiceGetRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[11]
+	mi := &file_quern_v1_key_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -946,7 +1026,7 @@ func (x *KeyServiceGetRequest) String() string {
 func (*KeyServiceGetRequest) ProtoMessage() {}
 
 func (x *KeyServiceGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[11]
+	mi := &file_quern_v1_key_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -959,7 +1039,7 @@ func (x *KeyServiceGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceGetRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceGetRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *KeyServiceGetRequest) GetKind() string {
@@ -1006,7 +1086,7 @@ type EntryQuery struct {
 
 func (x *EntryQuery) Reset() {
 	*x = EntryQuery{}
-	mi := &file_quern_v1_key_proto_msgTypes[12]
+	mi := &file_quern_v1_key_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +1098,7 @@ func (x *EntryQuery) String() string {
 func (*EntryQuery) ProtoMessage() {}
 
 func (x *EntryQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[12]
+	mi := &file_quern_v1_key_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +1111,7 @@ func (x *EntryQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryQuery.ProtoReflect.Descriptor instead.
 func (*EntryQuery) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *EntryQuery) GetCollection() string {
@@ -1073,7 +1153,7 @@ type EntryPage struct {
 
 func (x *EntryPage) Reset() {
 	*x = EntryPage{}
-	mi := &file_quern_v1_key_proto_msgTypes[13]
+	mi := &file_quern_v1_key_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1085,7 +1165,7 @@ func (x *EntryPage) String() string {
 func (*EntryPage) ProtoMessage() {}
 
 func (x *EntryPage) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[13]
+	mi := &file_quern_v1_key_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1098,7 +1178,7 @@ func (x *EntryPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryPage.ProtoReflect.Descriptor instead.
 func (*EntryPage) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *EntryPage) GetEntries() []*ListedEntry {
@@ -1129,7 +1209,7 @@ type ListedEntry struct {
 
 func (x *ListedEntry) Reset() {
 	*x = ListedEntry{}
-	mi := &file_quern_v1_key_proto_msgTypes[14]
+	mi := &file_quern_v1_key_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1141,7 +1221,7 @@ func (x *ListedEntry) String() string {
 func (*ListedEntry) ProtoMessage() {}
 
 func (x *ListedEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[14]
+	mi := &file_quern_v1_key_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1154,7 +1234,7 @@ func (x *ListedEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedEntry.ProtoReflect.Descriptor instead.
 func (*ListedEntry) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListedEntry) GetKey() string {
@@ -1192,7 +1272,7 @@ type KeyServiceGetResponse struct {
 
 func (x *KeyServiceGetResponse) Reset() {
 	*x = KeyServiceGetResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[15]
+	mi := &file_quern_v1_key_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1284,7 @@ func (x *KeyServiceGetResponse) String() string {
 func (*KeyServiceGetResponse) ProtoMessage() {}
 
 func (x *KeyServiceGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[15]
+	mi := &file_quern_v1_key_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1297,7 @@ func (x *KeyServiceGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceGetResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceGetResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KeyServiceGetResponse) GetKeys() []*ListedKey {
@@ -1260,7 +1340,7 @@ type CallOutcome struct {
 
 func (x *CallOutcome) Reset() {
 	*x = CallOutcome{}
-	mi := &file_quern_v1_key_proto_msgTypes[16]
+	mi := &file_quern_v1_key_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1352,7 @@ func (x *CallOutcome) String() string {
 func (*CallOutcome) ProtoMessage() {}
 
 func (x *CallOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[16]
+	mi := &file_quern_v1_key_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1365,7 @@ func (x *CallOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallOutcome.ProtoReflect.Descriptor instead.
 func (*CallOutcome) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CallOutcome) GetStatus() string {
@@ -1338,7 +1418,7 @@ type KeyServiceListRequest struct {
 
 func (x *KeyServiceListRequest) Reset() {
 	*x = KeyServiceListRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[17]
+	mi := &file_quern_v1_key_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1350,7 +1430,7 @@ func (x *KeyServiceListRequest) String() string {
 func (*KeyServiceListRequest) ProtoMessage() {}
 
 func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[17]
+	mi := &file_quern_v1_key_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1363,7 +1443,7 @@ func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceListRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KeyServiceListRequest) GetKind() string {
@@ -1419,7 +1499,7 @@ type KeyServiceListResponse struct {
 
 func (x *KeyServiceListResponse) Reset() {
 	*x = KeyServiceListResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[18]
+	mi := &file_quern_v1_key_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1431,7 +1511,7 @@ func (x *KeyServiceListResponse) String() string {
 func (*KeyServiceListResponse) ProtoMessage() {}
 
 func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[18]
+	mi := &file_quern_v1_key_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1444,7 +1524,7 @@ func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceListResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KeyServiceListResponse) GetKeys() []*ListedKey {
@@ -1482,7 +1562,7 @@ type ListedKey struct {
 
 func (x *ListedKey) Reset() {
 	*x = ListedKey{}
-	mi := &file_quern_v1_key_proto_msgTypes[19]
+	mi := &file_quern_v1_key_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1574,7 @@ func (x *ListedKey) String() string {
 func (*ListedKey) ProtoMessage() {}
 
 func (x *ListedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[19]
+	mi := &file_quern_v1_key_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1507,7 +1587,7 @@ func (x *ListedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedKey.ProtoReflect.Descriptor instead.
 func (*ListedKey) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListedKey) GetKey() string {
@@ -1611,7 +1691,7 @@ type ListedCollection struct {
 
 func (x *ListedCollection) Reset() {
 	*x = ListedCollection{}
-	mi := &file_quern_v1_key_proto_msgTypes[20]
+	mi := &file_quern_v1_key_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1703,7 @@ func (x *ListedCollection) String() string {
 func (*ListedCollection) ProtoMessage() {}
 
 func (x *ListedCollection) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[20]
+	mi := &file_quern_v1_key_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1716,7 @@ func (x *ListedCollection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedCollection.ProtoReflect.Descriptor instead.
 func (*ListedCollection) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{20}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListedCollection) GetName() string {
@@ -1671,7 +1751,7 @@ var File_quern_v1_key_proto protoreflect.FileDescriptor
 
 const file_quern_v1_key_proto_rawDesc = "" +
 	"\n" +
-	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\"\x8d\x03\n" +
+	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\"\xa7\x03\n" +
 	"\x15KeyServiceFindRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\tR\x05index\x12\x12\n" +
@@ -1688,7 +1768,8 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\x0estate_versions\x18\v \x03(\rR\rstateVersions\x12.\n" +
 	"\x05where\x18\f \x03(\v2\x18.quern.v1.IndexConditionR\x05where\x12\x1b\n" +
 	"\tkeys_only\x18\r \x01(\bR\bkeysOnly\x12!\n" +
-	"\flater_values\x18\x0e \x01(\bR\vlaterValues\"X\n" +
+	"\flater_values\x18\x0e \x01(\bR\vlaterValues\x12\x18\n" +
+	"\acompact\x18\x0f \x01(\bR\acompact\"X\n" +
 	"\x0eIndexCondition\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x1a\n" +
 	"\boperator\x18\x02 \x01(\tR\boperator\x12\x14\n" +
@@ -1712,10 +1793,17 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\x03sum\x18\x03 \x01(\x03R\x03sum\x12 \n" +
 	"\tfloat_sum\x18\x04 \x01(\x01H\x00R\bfloatSum\x88\x01\x01B\f\n" +
 	"\n" +
-	"_float_sum\"Z\n" +
+	"_float_sum\"\x9c\x01\n" +
 	"\x16KeyServiceFindResponse\x12,\n" +
 	"\x06grains\x18\x01 \x03(\v2\x14.quern.v1.FoundGrainR\x06grains\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\"\xfa\x01\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\x12@\n" +
+	"\ffingerprints\x18\x03 \x01(\v2\x1c.quern.v1.CursorFingerprintsR\ffingerprints\"`\n" +
+	"\x12CursorFingerprints\x12\x14\n" +
+	"\x05store\x18\x01 \x01(\aR\x05store\x12\x14\n" +
+	"\x05query\x18\x02 \x01(\aR\x05query\x12\x1e\n" +
+	"\n" +
+	"conditions\x18\x03 \x01(\aR\n" +
+	"conditions\"\xfa\x01\n" +
 	"\n" +
 	"FoundGrain\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1818,7 +1906,7 @@ func file_quern_v1_key_proto_rawDescGZIP() []byte {
 	return file_quern_v1_key_proto_rawDescData
 }
 
-var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_quern_v1_key_proto_goTypes = []any{
 	(*KeyServiceFindRequest)(nil),     // 0: quern.v1.KeyServiceFindRequest
 	(*IndexCondition)(nil),            // 1: quern.v1.IndexCondition
@@ -1826,59 +1914,61 @@ var file_quern_v1_key_proto_goTypes = []any{
 	(*KeyServiceTotalResponse)(nil),   // 3: quern.v1.KeyServiceTotalResponse
 	(*IndexTotal)(nil),                // 4: quern.v1.IndexTotal
 	(*KeyServiceFindResponse)(nil),    // 5: quern.v1.KeyServiceFindResponse
-	(*FoundGrain)(nil),                // 6: quern.v1.FoundGrain
-	(*LaterValues)(nil),               // 7: quern.v1.LaterValues
-	(*KeyServiceChangesRequest)(nil),  // 8: quern.v1.KeyServiceChangesRequest
-	(*KeyServiceChangesResponse)(nil), // 9: quern.v1.KeyServiceChangesResponse
-	(*ChangedGrain)(nil),              // 10: quern.v1.ChangedGrain
-	(*KeyServiceGetRequest)(nil),      // 11: quern.v1.KeyServiceGetRequest
-	(*EntryQuery)(nil),                // 12: quern.v1.EntryQuery
-	(*EntryPage)(nil),                 // 13: quern.v1.EntryPage
-	(*ListedEntry)(nil),               // 14: quern.v1.ListedEntry
-	(*KeyServiceGetResponse)(nil),     // 15: quern.v1.KeyServiceGetResponse
-	(*CallOutcome)(nil),               // 16: quern.v1.CallOutcome
-	(*KeyServiceListRequest)(nil),     // 17: quern.v1.KeyServiceListRequest
-	(*KeyServiceListResponse)(nil),    // 18: quern.v1.KeyServiceListResponse
-	(*ListedKey)(nil),                 // 19: quern.v1.ListedKey
-	(*ListedCollection)(nil),          // 20: quern.v1.ListedCollection
-	(*CounterServiceGetResponse)(nil), // 21: quern.v1.CounterServiceGetResponse
-	(*MapServiceGetResponse)(nil),     // 22: quern.v1.MapServiceGetResponse
-	(*LockServiceGetResponse)(nil),    // 23: quern.v1.LockServiceGetResponse
+	(*CursorFingerprints)(nil),        // 6: quern.v1.CursorFingerprints
+	(*FoundGrain)(nil),                // 7: quern.v1.FoundGrain
+	(*LaterValues)(nil),               // 8: quern.v1.LaterValues
+	(*KeyServiceChangesRequest)(nil),  // 9: quern.v1.KeyServiceChangesRequest
+	(*KeyServiceChangesResponse)(nil), // 10: quern.v1.KeyServiceChangesResponse
+	(*ChangedGrain)(nil),              // 11: quern.v1.ChangedGrain
+	(*KeyServiceGetRequest)(nil),      // 12: quern.v1.KeyServiceGetRequest
+	(*EntryQuery)(nil),                // 13: quern.v1.EntryQuery
+	(*EntryPage)(nil),                 // 14: quern.v1.EntryPage
+	(*ListedEntry)(nil),               // 15: quern.v1.ListedEntry
+	(*KeyServiceGetResponse)(nil),     // 16: quern.v1.KeyServiceGetResponse
+	(*CallOutcome)(nil),               // 17: quern.v1.CallOutcome
+	(*KeyServiceListRequest)(nil),     // 18: quern.v1.KeyServiceListRequest
+	(*KeyServiceListResponse)(nil),    // 19: quern.v1.KeyServiceListResponse
+	(*ListedKey)(nil),                 // 20: quern.v1.ListedKey
+	(*ListedCollection)(nil),          // 21: quern.v1.ListedCollection
+	(*CounterServiceGetResponse)(nil), // 22: quern.v1.CounterServiceGetResponse
+	(*MapServiceGetResponse)(nil),     // 23: quern.v1.MapServiceGetResponse
+	(*LockServiceGetResponse)(nil),    // 24: quern.v1.LockServiceGetResponse
 }
 var file_quern_v1_key_proto_depIdxs = []int32{
 	1,  // 0: quern.v1.KeyServiceFindRequest.where:type_name -> quern.v1.IndexCondition
 	1,  // 1: quern.v1.KeyServiceTotalRequest.where:type_name -> quern.v1.IndexCondition
 	4,  // 2: quern.v1.KeyServiceTotalResponse.totals:type_name -> quern.v1.IndexTotal
-	6,  // 3: quern.v1.KeyServiceFindResponse.grains:type_name -> quern.v1.FoundGrain
-	7,  // 4: quern.v1.FoundGrain.later:type_name -> quern.v1.LaterValues
-	10, // 5: quern.v1.KeyServiceChangesResponse.changes:type_name -> quern.v1.ChangedGrain
-	12, // 6: quern.v1.KeyServiceGetRequest.entries:type_name -> quern.v1.EntryQuery
-	14, // 7: quern.v1.EntryPage.entries:type_name -> quern.v1.ListedEntry
-	19, // 8: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
-	13, // 9: quern.v1.KeyServiceGetResponse.entries:type_name -> quern.v1.EntryPage
-	16, // 10: quern.v1.KeyServiceGetResponse.call:type_name -> quern.v1.CallOutcome
-	19, // 11: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
-	21, // 12: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
-	22, // 13: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
-	23, // 14: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
-	20, // 15: quern.v1.ListedKey.collections:type_name -> quern.v1.ListedCollection
-	17, // 16: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
-	11, // 17: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
-	0,  // 18: quern.v1.KeyService.Find:input_type -> quern.v1.KeyServiceFindRequest
-	0,  // 19: quern.v1.KeyService.FindWhere:input_type -> quern.v1.KeyServiceFindRequest
-	2,  // 20: quern.v1.KeyService.Total:input_type -> quern.v1.KeyServiceTotalRequest
-	8,  // 21: quern.v1.KeyService.Changes:input_type -> quern.v1.KeyServiceChangesRequest
-	18, // 22: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
-	15, // 23: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
-	5,  // 24: quern.v1.KeyService.Find:output_type -> quern.v1.KeyServiceFindResponse
-	5,  // 25: quern.v1.KeyService.FindWhere:output_type -> quern.v1.KeyServiceFindResponse
-	3,  // 26: quern.v1.KeyService.Total:output_type -> quern.v1.KeyServiceTotalResponse
-	9,  // 27: quern.v1.KeyService.Changes:output_type -> quern.v1.KeyServiceChangesResponse
-	22, // [22:28] is the sub-list for method output_type
-	16, // [16:22] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	7,  // 3: quern.v1.KeyServiceFindResponse.grains:type_name -> quern.v1.FoundGrain
+	6,  // 4: quern.v1.KeyServiceFindResponse.fingerprints:type_name -> quern.v1.CursorFingerprints
+	8,  // 5: quern.v1.FoundGrain.later:type_name -> quern.v1.LaterValues
+	11, // 6: quern.v1.KeyServiceChangesResponse.changes:type_name -> quern.v1.ChangedGrain
+	13, // 7: quern.v1.KeyServiceGetRequest.entries:type_name -> quern.v1.EntryQuery
+	15, // 8: quern.v1.EntryPage.entries:type_name -> quern.v1.ListedEntry
+	20, // 9: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
+	14, // 10: quern.v1.KeyServiceGetResponse.entries:type_name -> quern.v1.EntryPage
+	17, // 11: quern.v1.KeyServiceGetResponse.call:type_name -> quern.v1.CallOutcome
+	20, // 12: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
+	22, // 13: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
+	23, // 14: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
+	24, // 15: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
+	21, // 16: quern.v1.ListedKey.collections:type_name -> quern.v1.ListedCollection
+	18, // 17: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
+	12, // 18: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
+	0,  // 19: quern.v1.KeyService.Find:input_type -> quern.v1.KeyServiceFindRequest
+	0,  // 20: quern.v1.KeyService.FindWhere:input_type -> quern.v1.KeyServiceFindRequest
+	2,  // 21: quern.v1.KeyService.Total:input_type -> quern.v1.KeyServiceTotalRequest
+	9,  // 22: quern.v1.KeyService.Changes:input_type -> quern.v1.KeyServiceChangesRequest
+	19, // 23: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
+	16, // 24: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
+	5,  // 25: quern.v1.KeyService.Find:output_type -> quern.v1.KeyServiceFindResponse
+	5,  // 26: quern.v1.KeyService.FindWhere:output_type -> quern.v1.KeyServiceFindResponse
+	3,  // 27: quern.v1.KeyService.Total:output_type -> quern.v1.KeyServiceTotalResponse
+	10, // 28: quern.v1.KeyService.Changes:output_type -> quern.v1.KeyServiceChangesResponse
+	23, // [23:29] is the sub-list for method output_type
+	17, // [17:23] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_key_proto_init() }
@@ -1890,7 +1980,7 @@ func file_quern_v1_key_proto_init() {
 	file_quern_v1_lock_proto_init()
 	file_quern_v1_map_proto_init()
 	file_quern_v1_key_proto_msgTypes[4].OneofWrappers = []any{}
-	file_quern_v1_key_proto_msgTypes[19].OneofWrappers = []any{
+	file_quern_v1_key_proto_msgTypes[20].OneofWrappers = []any{
 		(*ListedKey_Counter)(nil),
 		(*ListedKey_Map)(nil),
 		(*ListedKey_Lock)(nil),
@@ -1902,7 +1992,7 @@ func file_quern_v1_key_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_key_proto_rawDesc), len(file_quern_v1_key_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

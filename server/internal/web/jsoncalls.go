@@ -194,6 +194,9 @@ func writeCommitted(a *quernv1.TransactionServiceCommitResponse) []byte {
 
 // writeFound is like writeCommitted for a page.
 func writeFound(a *quernv1.KeyServiceFindResponse) []byte {
+	if a.GetFingerprints() != nil {
+		return nil
+	}
 	size := a.SizeVT()
 	w := replyWriter{text: make([]byte, 0, size+size/4+96*len(a.GetGrains()))} // with room for escapes and names
 	w.raw(`{"grains":[`)

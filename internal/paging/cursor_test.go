@@ -1,4 +1,4 @@
-package query
+package paging
 
 import (
 	"strings"
@@ -7,7 +7,7 @@ import (
 
 func TestStampKeepsTheOrder(t *testing.T) {
 	positions := []string{"a", "a\x00b", "a\x01", "a/1", "a\U0010FFFF", "b", "c\x00", "a longer key", "é"}
-	for s, ahead := range map[stamp]int{{conditions: 7}: 1, {conditions: 7, backward: true}: -1} {
+	for s, ahead := range map[Stamp]int{{Conditions: 7}: 1, {Conditions: 7, Backward: true}: -1} {
 		for _, plain := range positions {
 			stamped := string(s.append(nil, []byte(plain)))
 			for _, other := range positions {
@@ -16,7 +16,7 @@ func TestStampKeepsTheOrder(t *testing.T) {
 				}
 			}
 			for _, position := range []string{plain, stamped} {
-				if got, fits := s.remove([]byte(position)); string(got) != plain || !fits {
+				if got, fits := s.Remove([]byte(position)); string(got) != plain || !fits {
 					t.Errorf("%+v reads %q as %q, %t", s, position, got, fits)
 				}
 			}

@@ -1,0 +1,43 @@
+package paging
+
+import (
+	"bytes"
+	"strings"
+	"unsafe"
+
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// AddCursors gives the grains of a compact page their cursors. It does nothing to any other page.
+func AddCursors(page *quernv1.KeyServiceFindResponse, backward bool) {
+	of := page.GetFingerprints()
+	if of == nil {
+		return
+	}
+	cursors, stamp := Cursors{Store: of.GetStore(), Query: of.GetQuery()}, Stamp{Conditions: of.GetConditions(), Backward: backward}
+	const usualCursor = 64
+	text := make([]byte, 0, usualCursor*(len(page.GetGrains())+2)) // is only appended to
+	position := make([]byte, 0, 128)
+	for _, g := range page.GetGrains() {
+		start := len(text)
+		position = append(append(position[:0], g.GetBinaryValue()...), g.GetKey()...)
+		text = cursors.AppendStamped(text, position, stamp)
+		g.Cursor = unsafe.String(&text[start], len(text)-start)
+	}
+}
+
+// Detach gives the states of a page memory of their own, in place of the store's.
+func Detach(page *quernv1.KeyServiceFindResponse) {
+	size := 0
+	for _, g := range page.GetGrains() {
+		size += len(g.GetState())
+	}
+	var text strings.Builder
+	text.Grow(size)
+	for _, g := range page.GetGrains() {
+		start := text.Len()
+		text.WriteString(g.GetState())
+		g.State = text.String()[start:]
+		g.BinaryState = bytes.Clone(g.GetBinaryState())
+	}
+}
