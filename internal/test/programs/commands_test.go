@@ -88,6 +88,13 @@ func (r *runner) mustSucceed(err error) { r.record(func(*spec.Model) error { ret
 
 // open starts a new cluster on a store.
 func (r *runner) open(s setup, st *store) error {
+	if s.checkpoints {
+		records, err := r.openEmbedded(st.records.Info())
+		if err != nil {
+			return err
+		}
+		st = st.copyTo(records)
+	}
 	s.shards = st.records.Info().Shards
 	st.digest = r.digest
 	c := &cluster{

@@ -12,7 +12,8 @@
 //
 // A program runs in a testing/synctest bubble, on one shard, on several, or on three nodes with a fake Consul. The
 // store is in memory, and outlives the nodes. It can fail at a chosen commit. It can also keep the holds of a
-// transaction open, by delaying the decision or by refusing to end them, while further commands run.
+// transaction open, by delaying the decision or by refusing to end them, while further commands run. For some programs, it is an
+// embedded store with frequent checkpoints, so that their queries read through its caches.
 //
 // The programs of reloads_test.go need no model. They share memory and use times carelessly, and must give the same
 // results with and without restarts, and on machines in two time zones.

@@ -123,6 +123,7 @@ func generate(seed uint64) *program {
 	p.smallCache = g.oneIn(3)
 	p.joints = p.shards > 1 && !p.lanes && !g.oneIn(4)
 	p.periods = oneOf(g, [2]int{}, [2]int{1, 1}, [2]int{2, 2}, [2]int{0, 1}, [2]int{3, 1})
+	p.checkpoints = !p.lanes && seed%3 == 0
 	g.setup = p.setup
 	g.keys = slices.Clone(keys)
 	g.Shuffle(len(keys), func(i, j int) { g.keys[i], g.keys[j] = g.keys[j], g.keys[i] })

@@ -37,8 +37,12 @@ type setup struct {
 	timeless bool
 	// periods has the hours for which each release keeps the entries of its feed and its readings, or 0.
 	periods [2]int
-	// losesEntries plants a bug: each read of a merged order lacks its first key.
+	// checkpoints keeps the records in an embedded store with tiny tails, so that queries use its global indexes and its caches.
+	checkpoints bool
+	// losesEntries plants a bug: each read of a global index lacks its first key.
 	losesEntries bool
+	// keepsRows plants a bug: a lookup in memory repeats the first value that it has found for its key.
+	keepsRows bool
 }
 
 // A verb says what a command does. The comments name the fields of the command that it uses.
@@ -103,6 +107,9 @@ func (s setup) String() string {
 	}
 	if s.joints {
 		text += ", joints"
+	}
+	if s.checkpoints {
+		text += ", checkpoints"
 	}
 	if s.timeless {
 		text += ", timeless"

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/replay"
 	"github.com/quern-io/quern/internal/test/spec"
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 )
 
@@ -44,6 +45,8 @@ type runner struct {
 	holding bool // set while the commands during a hold run
 	model   spec.Model
 	backup  *backup
+	// embedded has the stores that must be closed at the end.
+	embedded []storage.Store
 	// follower has a token while no query is using the follower.
 	follower chan *follower
 	reached  coverage
@@ -106,6 +109,9 @@ func runInto(t *testing.T, p *program, log *slog.Logger, digest *replay.Digest) 
 		end()
 		r.cluster.Load().destroy()
 		r.goroutines.Wait()
+		for _, st := range r.embedded {
+			err = errors.Join(err, st.Close(context.Background()))
+		}
 		reached[combination{deliveries, ranAhead, p.placement()}] = int(r.hops.Load())
 		reached[combination{fetched, p.cacheSize(), p.placement()}] = int(r.fetches.Load())
 		time.Sleep(patience) // for the timers of abandoned work

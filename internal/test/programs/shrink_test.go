@@ -32,6 +32,7 @@ func shrink(p *program, fails func() bool) {
 		simplify(s, &p.lagging, false)
 		simplify(s, &p.watched, false)
 		simplify(s, &p.joints, false)
+		simplify(s, &p.checkpoints, false)
 		simplify(s, &p.timeless, false)
 		simplify(s, &p.periods, [2]int{})
 		for _, c := range p.commands {

@@ -55,9 +55,9 @@ var harms = []harm{crashBefore, crashAfter, refused, refusedOne, lostCommit, lat
 // only times the faults and tells when the nodes are idle. No check depends on it.
 type store struct {
 	digest  *replay.Digest // gets every record that a node tries to commit
-	records *memory.Store
+	records storage.Store
 
-	mu     sync.Mutex // guards the fields below, and is locked while records change
+	mu     lock // guards the fields below, and is locked while records change
 	gate   gate
 	opened chan struct{} // closed when the gate opens
 	mishap mishap
@@ -76,6 +76,12 @@ type store struct {
 	raised, struck bool
 }
 
+// lock is a mutex that lets the bubble's time pass, for which a commit of the embedded store may wait.
+type lock chan struct{}
+
+func (l lock) Lock()   { l <- struct{}{} }
+func (l lock) Unlock() { <-l }
+
 const (
 	tableStates    = 's'
 	tableDecisions = 'd'
@@ -92,8 +98,11 @@ type (
 	}
 )
 
-func newStore(records *memory.Store) *store {
-	return &store{digest: replay.NewDigest(), records: records, held: map[string]bool{}, posted: map[parcel]bool{}, taken: map[route]uint64{}}
+func newStore(records storage.Store) *store {
+	return &store{
+		digest: replay.NewDigest(), records: records, mu: make(lock, 1),
+		held: map[string]bool{}, posted: map[parcel]bool{}, taken: map[route]uint64{},
+	}
 }
 
 // connect returns a process's connection, which fails once the process has been killed.
@@ -125,7 +134,7 @@ func (s *store) connect(p *process, of setup) storage.Store {
 		}
 		return confirm.Do()
 	})
-	merges := merging{c, new(atomic.Int64), of.losesEntries}
+	merges := merging{c, new(atomic.Int64), new(sync.Map), of}
 	switch {
 	case of.lanes:
 		return laned{c}
@@ -375,12 +384,18 @@ func (s *store) takeNews() (raised, struck bool) {
 
 // snapshot returns a copy of all shards at one moment, as a backup has them.
 func (s *store) snapshot() *store {
+	info := s.records.Info()
+	return s.copyTo(memory.NewIn(info.ClusterID, info.Shards))
+}
+
+// copyTo is like snapshot, and puts the records into an empty store.
+func (s *store) copyTo(records storage.Store) *store {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ctx, info := context.Background(), s.records.Info()
-	copied := newStore(memory.NewIn(info.ClusterID, info.Shards))
+	copied := newStore(records)
 	for shard := range info.Shards {
-		// A memory store fails only if it is closed. A raise to the epoch 0 only reports the shard's row.
+		// A store in memory fails only if it is closed. A raise to the epoch 0 only reports the shard's row.
 		rows, _ := s.records.Raise(ctx, []storage.Raise{{Shard: shard}})
 		b := storage.Batch{Shard: shard, Epoch: rows[0].Epoch, Time: rows[0].Time}
 		_ = s.records.Scan(ctx, shard, nil, nil, func(key, value []byte) bool {

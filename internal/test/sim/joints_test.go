@@ -3,6 +3,7 @@ package sim_test
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/actors"
@@ -64,6 +65,7 @@ type replicaStore interface {
 	storage.Isolator
 	storage.Gatherer
 	storage.Merger
+	storage.Peeker
 	storage.Stamper
 }
 
@@ -71,7 +73,8 @@ type replicaStore interface {
 type jointStore struct {
 	replicaStore
 
-	process *process
+	process   *process
+	firstRows sync.Map // see plan.keepsRows
 }
 
 // watchJoints puts a jointStore in front of the replicated store.
@@ -84,7 +87,7 @@ func (p *process) watchJoints(cfg *actors.Config) {
 		p.world.violate("the store is a %T, whose joints cannot be watched", cfg.Store)
 		return
 	}
-	cfg.Store = &jointStore{inner, p}
+	cfg.Store = &jointStore{replicaStore: inner, process: p}
 }
 
 func (s *jointStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {

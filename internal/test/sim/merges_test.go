@@ -1,6 +1,7 @@
 package sim_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"reflect"
@@ -10,7 +11,10 @@ import (
 	"github.com/quern-io/quern/storage/storagetest"
 )
 
-const mergedPage path = "page from a merged order"
+const (
+	mergedPage path = "page from a global index"
+	peekedRow  path = "row from memory"
+)
 
 // Merge compares each result with scans of all shards in the same snapshot.
 func (s *jointStore) Merge(ctx context.Context, m storage.Merge, found storage.MergeFunc) error {
@@ -39,7 +43,7 @@ func (s *jointStore) Merge(ctx context.Context, m storage.Merge, found storage.M
 		return len(want) > len(wantsMore) || wantsMore[len(want)-1]
 	})
 	if err == nil && !slices.Equal(got, want) {
-		w.violate("the merged order of %q has %s, but the shards have %s", m.Prefix, got, want)
+		w.violate("the global index of %q has %s, but the shards have %s", m.Prefix, got, want)
 	}
 	return err
 }
@@ -55,18 +59,42 @@ func (s *jointStore) Survey(ctx context.Context, probes []storage.Probe, found f
 		found(i, key, value)
 	})
 	for i := 0; i < len(probes) && err == nil; i++ {
-		p := probes[i]
-		if p.Limit > 0 {
+		if probes[i].Limit > 0 {
 			continue
 		}
 		var want []byte
-		err = s.Scan(ctx, p.Shard, p.From, slices.Concat(p.From, []byte{0}), func(_, value []byte) bool {
-			want = append([]byte{}, value...)
-			return true
-		})
+		want, err = s.scanFor(ctx, probes[i])
 		if err == nil && !reflect.DeepEqual(values[i], want) {
-			s.process.world.violate("a lookup of %q has found %q, but a scan has found %q", p.From, values[i], want)
+			s.process.world.violate("a lookup of %q has found %q, but a scan has found %q", probes[i].From, values[i], want)
 		}
 	}
 	return err
+}
+
+// Peek is like Survey for the lookups in memory.
+func (s *jointStore) Peek(ctx context.Context, probes []storage.Probe, values [][]byte) {
+	w := s.process.world
+	s.replicaStore.Peek(ctx, probes, values)
+	for i, p := range probes {
+		if values[i] == nil {
+			continue
+		}
+		w.take(peekedRow)
+		if w.keepsRows {
+			first, _ := s.firstRows.LoadOrStore(string(p.From), values[i])
+			values[i], _ = first.([]byte)
+		}
+		if want, err := s.scanFor(ctx, p); err == nil && !bytes.Equal(values[i], want) {
+			w.violate("the memory has %q for %q, but a scan has found %q", values[i], p.From, want)
+		}
+	}
+}
+
+// scanFor returns the value of a probe's key, or nil. It uses no cache of rows.
+func (s *jointStore) scanFor(ctx context.Context, p storage.Probe) (found []byte, _ error) {
+	err := s.Scan(ctx, p.Shard, p.From, slices.Concat(p.From, []byte{0}), func(_, value []byte) bool {
+		found = append([]byte{}, value...)
+		return true
+	})
+	return found, err
 }

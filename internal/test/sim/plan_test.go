@@ -36,8 +36,10 @@ type plan struct {
 	idleFrom time.Duration
 	// tearsJoints plants a bug: the replicated store gets the batches of a joint as independent ones.
 	tearsJoints bool
-	// losesEntries plants a bug: each read of a merged order lacks its first key.
+	// losesEntries plants a bug: each read of a global index lacks its first key.
 	losesEntries bool
+	// keepsRows plants a bug: a lookup in memory repeats the first value that it has found for its key.
+	keepsRows bool
 	// continuous is nil unless the nodes have continuous backup. A cluster's second phase then follows a
 	// restore to a time.
 	continuous *continuity

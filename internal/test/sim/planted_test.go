@@ -80,10 +80,21 @@ func TestTornJointsAreNoticed(t *testing.T) {
 	t.Errorf("not noticed in %d runs", enough)
 }
 
-// TestMissingEntriesAreNoticed checks that a cluster's seeds notice a merged order that lacks a key.
+// TestMissingEntriesAreNoticed checks that a cluster's seeds notice a global index that lacks a key.
 func TestMissingEntriesAreNoticed(t *testing.T) {
 	p := findPlan(1, func(p plan) bool { return p.lanes == 0 })
 	p.losesEntries = true
+	r := runHere(t, p, io.Discard, func() {})
+	if len(r.Violations) == 0 {
+		t.Fatal("not noticed")
+	}
+	t.Logf("noticed: %s", r.Violations[0])
+}
+
+// TestStaleRowsAreNoticed checks that a cluster's seeds notice a cache of rows that misses a change.
+func TestStaleRowsAreNoticed(t *testing.T) {
+	p := findPlan(1, func(p plan) bool { return p.lanes == 0 })
+	p.keepsRows = true
 	r := runHere(t, p, io.Discard, func() {})
 	if len(r.Violations) == 0 {
 		t.Fatal("not noticed")
