@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/bench/peers/figures"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 const (
@@ -44,38 +45,46 @@ func purchaseKind() *grains.Kind {
 // A pageReader returns the rows of a page whose times are at most until, newest first.
 type pageReader func(ctx context.Context, until int64) ([]purchase, error)
 
-// measurePages reads pages of an index while nothing is written. Purchase n has the time n, a random key, and a note
-// of 200 characters. The callers decode and check each page.
+// purchaseStore is a system that has the purchases.
+type purchaseStore struct {
+	system
+
+	read  pageReader
+	write func(ctx context.Context, key string, p purchase) error
+}
+
+// measurePages reads pages of an index after a checkpoint, first alone and then beside writes. Purchase n has the time n, a random key,
+// and a note of 200 characters. The callers decode and check each page.
 func measurePages(t *trial) {
 	count := t.scaled(purchases)
-	var systems []system
-	var readers []pageReader
-	add := func(s system, read pageReader) {
-		systems = append(systems, s)
-		readers = append(readers, read)
-	}
-	server := t.startPostgres()
-	add(server.system, t.purchaseRows(server, count))
+	stores := []purchaseStore{t.purchaseRows(t.startPostgres(), count)}
 	for _, d := range t.startDeployments() {
-		add(d.system, t.purchaseGrains(d.client, count))
+		stores = append(stores, t.purchaseGrains(d.system, d.client, count))
 	}
 	store := t.startPostgres()
 	data := t.TempDir()
 	d := t.connect("Quern, one node on PostgreSQL", t.start(t.nodeCommand(data, "--store", store.URL()), data))
-	add(d.with(store.cpu), t.purchaseGrains(d.client, count))
+	stores = append(stores, t.purchaseGrains(d.with(store.cpu), d.client, count))
 	t.execute(t.pool(store), "VACUUM ANALYZE")
 
-	compare := func(name string, choose func(chance *rand.Rand) int) {
+	// compare replaces a share of the pages with a write, which gives a random purchase another note.
+	compare := func(name string, writes float64, choose func(chance *rand.Rand) int) {
 		var contenders []figures.Contender
-		for i, read := range readers {
-			contenders = append(contenders, systems[i].doing(func(_ int, chance *rand.Rand) (int, error) {
-				return 1, read.check(t.Context(), int64(choose(chance)))
+		for _, s := range stores {
+			contenders = append(contenders, s.doing(func(_ int, chance *rand.Rand) (int, error) {
+				if chance.Float64() < writes {
+					key, p := newPurchase(chance.IntN(count))
+					return 1, s.write(t.Context(), key, p)
+				}
+				return 1, s.read.check(t.Context(), int64(choose(chance)))
 			}))
 		}
 		t.compare(figures.Load{Table: "pages", Name: name}, contenders...)
 	}
-	compare(newestLoad, func(*rand.Rand) int { return count })
-	compare("20 before a random time", func(chance *rand.Rand) int { return pageRows + chance.IntN(count-pageRows) })
+	randomTime := func(chance *rand.Rand) int { return pageRows + chance.IntN(count-pageRows) }
+	compare(newestLoad, 0, func(*rand.Rand) int { return count })
+	compare("20 before a random time", 0, randomTime)
+	compare("the same, with 5 % writes", 0.05, randomTime)
 }
 
 // check reads a page, and fails unless it has the right purchases.
@@ -91,7 +100,7 @@ func newPurchase(i int) (key string, p purchase) {
 	return strconv.FormatUint(scramble(uint64(i)), 36), purchase{At: int64(i + 1), Note: randomField() + randomField()}
 }
 
-func (t *trial) purchaseRows(server postgres, count int) pageReader {
+func (t *trial) purchaseRows(server postgres, count int) purchaseStore {
 	pool := t.pool(server)
 	t.execute(pool, "CREATE TABLE purchases (key text PRIMARY KEY, at bigint, note text)")
 	rows := pgx.CopyFromSlice(count, func(i int) ([]any, error) {
@@ -102,8 +111,9 @@ func (t *trial) purchaseRows(server postgres, count int) pageReader {
 	must(t, err)
 	t.execute(pool, "CREATE INDEX ON purchases (at, key)")
 	t.execute(pool, "VACUUM ANALYZE purchases")
+	t.execute(pool, "CHECKPOINT")
 	query := fmt.Sprint("SELECT * FROM purchases WHERE at <= $1 ORDER BY at DESC, key DESC LIMIT ", pageRows)
-	return func(ctx context.Context, until int64) ([]purchase, error) {
+	read := func(ctx context.Context, until int64) ([]purchase, error) {
 		rows, _ := pool.Query(ctx, query, until) // CollectRows returns the error
 		return pgx.CollectRows(rows, func(row pgx.CollectableRow) (p purchase, err error) {
 			var key string
@@ -111,15 +121,25 @@ func (t *trial) purchaseRows(server postgres, count int) pageReader {
 			return p, err
 		})
 	}
+	write := func(ctx context.Context, key string, p purchase) error {
+		_, err := pool.Exec(ctx, "UPDATE purchases SET note = $2 WHERE key = $1", key, p.Note)
+		return err
+	}
+	return purchaseStore{server.system, read, write}
 }
 
-func (t *trial) purchaseGrains(c *client.Client, count int) pageReader {
+func (t *trial) purchaseGrains(s system, c *client.Client, count int) purchaseStore {
+	write := func(ctx context.Context, key string, p purchase) error {
+		_, err := makePurchase.Call(ctx, c, key, p)
+		return err
+	}
 	t.inParallel(8*callers, count, func(i int) error {
 		key, p := newPurchase(i)
-		_, err := makePurchase.Call(t.Context(), c, key, p)
-		return err
+		return write(t.Context(), key, p)
 	})
-	return func(ctx context.Context, until int64) ([]purchase, error) {
+	_, err := c.CompactStore(t.Context(), new(quernv1.MaintenanceServiceCompactRequest)) // begins with a checkpoint
+	must(t, err)
+	read := func(ctx context.Context, until int64) ([]purchase, error) {
 		matches, _, err := purchasesByTime.Page(ctx, c, grains.Range[int64]{To: &until, Backward: true}, pageRows)
 		page := make([]purchase, len(matches))
 		for i, m := range matches {
@@ -127,4 +147,5 @@ func (t *trial) purchaseGrains(c *client.Client, count int) pageReader {
 		}
 		return page, err
 	}
+	return purchaseStore{s, read, write}
 }

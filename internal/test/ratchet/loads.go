@@ -106,6 +106,8 @@ var loads = []load{
 	{"go/indexed", placeOrder},
 	{"go/page", readNewest},
 	{"http/page", postNewest},
+	{"go/stored-page", readStored}, // takes a checkpoint, so the loads above must come first
+	{"go/busy-page", readBesideWrites},
 }
 
 type (

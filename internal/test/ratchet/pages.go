@@ -7,7 +7,9 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 const orderCount, pageSize = 1024, 20
@@ -21,8 +23,8 @@ var (
 	place  = grains.Write[order, struct{}]("Order", "Place")
 	byTime = grains.NewIndex[order, int64]("Order", "ByTime")
 
-	placeOnce sync.Once
-	errPlaced error
+	placeOnce, storeOnce sync.Once
+	errPlaced, errStored error
 )
 
 func orderKind() *grains.Kind {
@@ -59,6 +61,29 @@ func readNewest(ctx context.Context, d *doors, _ int) error {
 		return fmt.Errorf("the page has %d orders, want %d", len(newest), pageSize)
 	}
 	return err
+}
+
+// readStored is like readNewest after a checkpoint, which it causes during the first round.
+func readStored(ctx context.Context, d *doors, n int) error {
+	if err := d.placeOrders(ctx); err != nil {
+		return err
+	}
+	storeOnce.Do(func() {
+		c, _ := d.invoker.(*client.Client)
+		_, errStored = c.CompactStore(ctx, new(quernv1.MaintenanceServiceCompactRequest))
+	})
+	if errStored != nil {
+		return errStored
+	}
+	return readNewest(ctx, d, n)
+}
+
+// readBesideWrites is like readStored, but one of 16 calls adds a newest order.
+func readBesideWrites(ctx context.Context, d *doors, n int) error {
+	if n%16 != 0 {
+		return readStored(ctx, d, n)
+	}
+	return errorOf(place.Call(ctx, d.invoker, "new-"+idOf(n), order{At: int64(orderCount + 1 + n), Note: strings.Repeat("n", 200)}))
 }
 
 // postNewest is like readNewest, over HTTP.
