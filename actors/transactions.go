@@ -229,6 +229,9 @@ func (tx *transactions) accept(c *call) {
 	switch of, each := s.rt.kinds[c.kindIndex].composer.(Gatherer); {
 	case last != nil:
 		tx.waitPinned(c, last)
+		if !each && c.txn.borrows() {
+			tx.loadBorrowed(c)
+		}
 	case !each:
 		tx.turn(own, c)
 	case !tx.awaitsHold(c):
