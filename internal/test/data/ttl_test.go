@@ -235,7 +235,7 @@ var looks = map[string]func(*shop) (bool, error){
 		return got != nothing, err
 	},
 	"message": func(s *shop) (bool, error) {
-		_, err := tellDeed.Call(s.t.Context(), s, "{a}sender", "a")
+		_, err := tellDeed.Call(s.t.Context(), s, keyBeside("a"), "a")
 		synctest.Wait()
 		return s.takeNotes() != "message: "+nothing, err
 	},
@@ -596,27 +596,27 @@ func TestNewGrainSkipsTheScanOfItsInbox(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newShop, func(t *testing.T, s *shop) {
 		other := newShop(t)
+		empty := other.export()
 		other.do("imported", deed{Words: "remind"})
 		file := other.export()
 		s.do("inherited", deed{Words: "remind"})
 		s.Config.ResidentLimit = 2
 		s.restart()
+		s.must(s.importFile(empty, false)) // raises the epochs, so that the next import keeps the activations
 		create := func(prefix string) {
 			for i := range 40 {
 				s.do(fmt.Sprint(prefix, i), deed{City: "Oslo", Words: "delete"})
 			}
 		}
 		create("first")
+		s.must(s.importFile(file, false))
+		s.must(nil, s.ResumeGrains(t.Context()))
 		scans := s.countInboxScans()
 		s.do("own", deed{Words: "remind"})
 		create("second")
-		if n := scans.Load(); n != 0 {
+		if n := scans.Swap(0); n != 0 {
 			t.Errorf("41 new grains have scanned %d inboxes", n)
 		}
-		s.must(s.importFile(file, false))
-		s.must(nil, s.ResumeGrains(t.Context()))
-		create("third")
-		scans.Store(0)
 		for _, key := range []string{"inherited", "own", "imported"} {
 			s.do(key, deed{Words: "delete"})
 		}

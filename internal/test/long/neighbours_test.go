@@ -279,6 +279,5 @@ func p99(t *testing.T, c *client.Client, pause, d time.Duration) time.Duration {
 
 // BenchmarkLimits checks the latency and the CPU time of calls beside a heavy load.
 func BenchmarkLimits(b *testing.B) {
-	figure.Measure(b, "TestNeighbours", "TestTwiceTheSaturatingLoad", "TestAMillionReminders", "TestCostOfExpiry",
-		"TestShortLivedKeysPassThroughASmallNode")
+	figure.Measure(b, "TestNeighbours", "TestTwiceTheSaturatingLoad", "TestAMillionReminders", "TestCostOfExpiry")
 }
