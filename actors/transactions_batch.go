@@ -290,7 +290,9 @@ func (b *batchedTransaction) Completed(epoch uint64, err error) {
 		b.encodeReply(b.reply.SizeVT())
 	case err == nil: // the single operation gets that result too
 		cmd.Left, cmd.MaybeApplied = true, true
-	case err == errLeavesBatch || (e != nil && mayRunElsewhere(e)): //nolint:errorlint // it is passed bare
+	case err == errLeavesBatch, //nolint:errorlint // it is passed bare
+		e != nil && mayRunElsewhere(e),
+		e != nil && e.Reason == failure.DeadlineExceeded: // the transaction may have a later deadline than its batch
 		b.dropReply()
 		cmd.Left = true
 	default:

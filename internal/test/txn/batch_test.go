@@ -181,3 +181,19 @@ func TestABatchLimitsTheRepliesOfItsTransactions(t *testing.T) {
 		r.want(notes, map[string]int{bob: answered})
 	})
 }
+
+// The deadline of a batch may be that of another caller, so it fails no transaction.
+func TestATransactionThatMissesTheDeadlineOfItsBatchIsLeft(t *testing.T) {
+	bubble.Run(t, deployed(true, nil), func(t *testing.T, r *rig) {
+		r.delayReads(1, time.Second)
+		b := new(batch)
+		b.Deadline = time.Now().Add(100 * time.Millisecond)
+		b.add(t, ann, func(txn *handles.Txn) { add.In(txn, bob, 1) })
+		b.submit(r)
+		<-b.finished[0]
+		if cmd := &b.List[0]; !cmd.Left || cmd.MaybeApplied {
+			t.Errorf("left %t, maybe applied %t, error %v", cmd.Left, cmd.MaybeApplied, cmd.Err)
+		}
+		r.want(balance, map[string]int{bob: 0})
+	})
+}
