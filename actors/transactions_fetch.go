@@ -47,10 +47,11 @@ type pageRead struct {
 	owner *activation
 }
 
-// findMisses runs the steps of the remaining grains that have entries, so that one fetch can serve them all.
+// findMisses runs the steps of the remaining grains that have entries, so that one fetch can serve them all. A grain can be
+// held or busy if the transaction has already been refused.
 func (t *transaction) findMisses(c *call) {
 	for i := range t.participants {
-		if p := &t.participants[i]; !p.prepares && p.grain(c).collections().HasEntries() {
+		if p := &t.participants[i]; !p.prepares && !p.grain(c).is(held|busy) && p.grain(c).collections().HasEntries() {
 			p.runOnce(c)
 		}
 	}

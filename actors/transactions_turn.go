@@ -142,8 +142,7 @@ func (tx *transactions) runAll(c *call) (first stepError, complete bool) {
 			continue
 		}
 		p.runOnce(c)
-		// Unless a hold has been refused, a verdict is worth a read of the store.
-		worthReads := first.err == nil || (t.refusal.err == nil && isNotNow(first.err))
+		worthReads := first.err == nil || isNotNow(first.err) // the grain may have the longest wait
 		switch k := &p.run; {
 		case k.err == nil:
 		case k.missed() && worthReads:

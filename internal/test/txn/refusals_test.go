@@ -89,6 +89,55 @@ func TestARefusedTransactionHasTheVerdictOfEachCall(t *testing.T) {
 	t.Run("world", func(t *testing.T) { test(t, grainstest.New(t, limits())) })
 }
 
+// After bob has refused instead of taking a hold, the grains of the home still need their inbox and their entries.
+func TestVerdictsAreWorthReadsOfTheStore(t *testing.T) {
+	quota := grains.Write[int, none]("Account", "Quota")
+	kind := func() *grains.Kind {
+		return accounts(onTell,
+			grains.OnWrite(told, func(*account, *grains.Turn, none) (none, error) { return none{}, nil }),
+			grains.OnWrite(fillRows, func(_ *account, t *grains.Turn, _ none) (none, error) {
+				for i := range tableRows {
+					rows.Put(t, i, row{Count: i})
+				}
+				return none{}, nil
+			}),
+			grains.OnWrite(quota, func(_ *account, t *grains.Turn, key int) (none, error) {
+				r, _ := rows.Get(t, key)
+				return none{}, overLimit.Refuse("too many").After(time.Duration(1+r.Count) * time.Second)
+			}),
+		).Keeps(rows)
+	}
+	for name, busy := range map[string]bool{"idle": false, "busy": true} {
+		t.Run(name, func(t *testing.T) {
+			withHolds(t, func(t *testing.T, r *rig) {
+				ava := keyIn(0, 2)
+				write(r, fillRows, amy, none{})
+				write(r, fillRows, ava, none{})
+				r.deploy(kind())
+				r.delayReads(1, 100*time.Millisecond)
+
+				txn := handles.NewTxn(r, ann)
+				quota.In(txn, bob, 0)
+				sends := tell.In(txn, ann, none{})
+				quota.In(txn, amy, 999)
+				last := tell.In(txn, ava, none{})
+				done := r.startCommit(txn)
+				if busy { // while bob is being asked
+					go write(r, nap, ava, time.Second)
+					defer bubble.Pass(time.Minute)
+				}
+				e, _ := errors.AsType[*failure.Error](<-done)
+				if !e.NotNow() || e.RetryAfter != 1000*time.Second {
+					t.Errorf("got %v, want the refusal of amy", e)
+				}
+				if sends.Verdict() != nil || (last.Verdict() != nil) != busy {
+					t.Errorf("the calls that send have the verdicts %v and %v", sends.Verdict(), last.Verdict())
+				}
+			}, kind())
+		})
+	}
+}
+
 // countCommits counts the commits of all shards from now on, and gives the first one a verdict.
 func (r *rig) countCommits(first storage.Status) *atomic.Int32 {
 	n := new(atomic.Int32)
