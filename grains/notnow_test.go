@@ -14,7 +14,7 @@ import (
 
 const tooSoon = failure.Refusal("TOO_SOON")
 
-// A pacer lets one name pass in each hour. Its other methods ask the pacer "hourly" in different ways.
+// A pacer lets one name pass in each hour, and "exempt" at any time. Its other methods ask the pacer "hourly" in different ways.
 type pacer struct {
 	Next  time.Time
 	Notes []string
@@ -35,7 +35,7 @@ func newPacers(t *testing.T) *grainstest.World {
 	type none = struct{}
 	w := grainstest.New(t, grains.New("Pacer",
 		grains.OnWrite(pacerPass, func(p *pacer, t *grains.Turn, name string) (none, error) {
-			if wait := p.Next.Sub(t.Now()); wait > 0 {
+			if wait := p.Next.Sub(t.Now()); wait > 0 && name != "exempt" {
 				return none{}, fmt.Errorf("pacing: %w", tooSoon.Refuse("").After(wait))
 			}
 			p.Next, p.Notes = t.Now().Add(time.Hour), append(p.Notes, name)
@@ -100,16 +100,18 @@ func TestNotNowIsNotStored(t *testing.T) {
 
 func TestMessagesWaitForTheDelayInOrder(t *testing.T) {
 	t.Parallel()
-	w, names := newPacers(t), []string{"first", "a", "b", "c"}
+	w, names := newPacers(t), []string{"first", "a", "b", "exempt"}
 	if _, err := pacerSend.Call(t.Context(), w, "other", names[1:]); err != nil {
 		t.Fatal(err)
 	}
-	for n := 1; n < len(names); n++ {
+	passed := names[:1]
+	for _, next := range [][]string{names[:2], names} {
 		w.Advance(time.Hour - time.Second)
 		w.Crash()
-		expectPassed(t, w, names[:n]...)
+		expectPassed(t, w, passed...)
 		w.Advance(time.Second)
-		expectPassed(t, w, names[:n+1]...)
+		passed = next
+		expectPassed(t, w, passed...)
 	}
 }
 
