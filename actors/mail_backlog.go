@@ -102,7 +102,7 @@ func (ml *mail) refuseBacklogged(g *grain, sent []kind.Message) error {
 			return ml.overloaded("about %d messages are waiting at %s/%s, which does not keep up; run quern grain show to see why",
 				backlog.Messages, rt.catalog.CurrentName(to.Kind), to.Key)
 		case backlog.Bars(g.storedAddress()):
-			return ml.overloaded("too many messages are waiting at %s/%s behind one that fails; run quern grain show to see why",
+			return ml.overloaded("too many messages are waiting at %s/%s behind one that fails or was put off; run quern grain show to see why",
 				rt.catalog.CurrentName(to.Kind), to.Key)
 		}
 	}

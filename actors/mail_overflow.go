@@ -230,7 +230,7 @@ func (ml *mail) spill(g *grain, ib *inbox) {
 	ib.skipped = nil
 	s.residents.charge(ib.weight() - weight)
 	if inStore == 0 && ib.overflow.size() > 0 {
-		s.rt.messageMonitor.Log("overflow", g.address().kind, "").Warn("grain is stuck; its messages wait on disk, and their senders continue; see quern grain show",
+		s.rt.messageMonitor.Log("overflow", g.address().kind, "").Warn("grain is stuck or paces itself; its messages wait on disk, and their senders continue; see quern grain show",
 			slog.String("kind", g.address().kind), slog.String("key", g.address().key))
 	}
 }

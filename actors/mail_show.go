@@ -223,6 +223,9 @@ func (ml *mail) describe(g *grain, msg *message) inspect.MessageInfo {
 		one.Status, one.Why = "refused", record.RefusalOf(msg.GetRefusal()).Error()
 	case msg.putOff():
 		one.Failures = 0
+		if !g.is(busy) { // otherwise this may be the first run of its slow handler
+			one.Why = `its handler has said "not now"`
+		}
 	case msg.GetFailures() > 0, msg.GetFailure() != "":
 		one.Status = "failed"
 	case msg.waitsToLeave(g) && msg.GetTask() == nil:

@@ -248,7 +248,7 @@ func (ml *mail) beginRun(msg *message, c *call) openedMessage {
 func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 	s := ml.shard
 	e, _ := err.(*failure.Error)
-	if e.NotNow() && (!msg.isEntry() || !s.subscriptions.overflows(ib)) {
+	if e.NotNow() {
 		ml.retryAfter(g, msg, e.RetryAfter)
 		return
 	}

@@ -191,7 +191,7 @@ func (sb *subscriptions) overflows(ib *inbox) bool {
 func (sb *subscriptions) retryEarly(g *grain, ib *inbox) {
 	newest := ib.messages[len(ib.messages)-1].orderingKey()
 	first := ib.messages[slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.ofFeed() && msg.orderingKey() == newest })]
-	if now := max(sb.shard.now(), 1); first.GetFailures() > 0 && first.GetNextAtMs() > now {
+	if now := max(sb.shard.now(), 1); first.GetFailures() > 0 && !first.putOff() && first.GetNextAtMs() > now {
 		first.NextAtMs = now
 		sb.shard.mail.markChanged(g, first)
 	}

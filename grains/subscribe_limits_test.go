@@ -69,6 +69,24 @@ func TestOverflowSurvivesOneFailure(t *testing.T) {
 	})
 }
 
+// TestOverflowSparesNotNow checks that a subscriber which paces itself is only slow, whatever its backlog.
+func TestOverflowSparesNotNow(t *testing.T) {
+	inPress(t, actors.MailLimits{Entries: 5}, func(t *testing.T, p *press) {
+		p.trouble("r", 0, tooSoon.Refuse("").After(time.Second))
+		p.subscribe("r")
+		for range 20 {
+			p.publish(1)
+			bubble.Pass(0)
+		}
+		if waiting := p.waiting("r"); len(waiting) != 20 || waiting[0].Status != "waiting" || !strings.Contains(waiting[0].Why, "not now") {
+			t.Errorf("got %+v, want 20 entries of which the first was put off", waiting)
+		}
+		p.troubles.Clear()
+		bubble.Pass(2 * time.Second)
+		p.wantGot("r", span(1, 20))
+	})
+}
+
 // TestOverflowSparesMissingMethod checks that a backlog does not end a subscription whose method the
 // node's program lacks, as it may during an upgrade.
 func TestOverflowSparesMissingMethod(t *testing.T) {
