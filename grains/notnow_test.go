@@ -55,7 +55,13 @@ func newPacers(t *testing.T) *grainstest.World {
 			return none{}, nil
 		}),
 		grains.OnTask(pacerTask,
-			func(t *grains.TaskTurn, name string) (none, error) { return pacerPass.Call(t, t, "hourly", name) },
+			func(t *grains.TaskTurn, name string) (none, error) {
+				_, err := pacerPass.Call(t, t, "hourly", name)
+				if err != nil && name == "wrapped" {
+					err = fmt.Errorf("asking the pacer: %w", err)
+				}
+				return none{}, err
+			},
 			func(_ *pacer, _ *grains.Turn, r grains.Result[string, none]) error { return r.Err }),
 		grains.OnRead(pacerNotes, func(p *pacer, _ *grains.View, _ none) ([]string, error) { return p.Notes, nil })))
 	if _, err := pacerPass.Call(t.Context(), w, "hourly", "first"); err != nil {
@@ -117,12 +123,14 @@ func TestMessagesWaitForTheDelayInOrder(t *testing.T) {
 
 func TestATaskWaitsForTheDelayWithoutUsingAnAttempt(t *testing.T) {
 	t.Parallel()
-	w := newPacers(t)
-	if _, err := pacerStart.Call(t.Context(), w, "other", "task"); err != nil {
-		t.Fatal(err)
+	for _, name := range []string{"plain", "wrapped"} {
+		w := newPacers(t)
+		if _, err := pacerStart.Call(t.Context(), w, "other", name); err != nil {
+			t.Fatal(err)
+		}
+		w.Advance(time.Hour - time.Second)
+		expectPassed(t, w, "first")
+		w.Advance(time.Second)
+		expectPassed(t, w, "first", name)
 	}
-	w.Advance(time.Hour - time.Second)
-	expectPassed(t, w, "first")
-	w.Advance(time.Second)
-	expectPassed(t, w, "first", "task")
 }

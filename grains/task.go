@@ -339,6 +339,9 @@ func (t *TaskTurn) attemptError(m *method, err error) error {
 	if later, ok := errors.AsType[Later](err); ok {
 		return later.forRuntime(err, t.replayRemark())
 	}
+	if e, _ := errors.AsType[*failure.Error](err); e.NotNow() { // unlike a call's final refusal, it may be wrapped, because it ends nothing
+		return Later(longestDelay(err)).forRuntime(err, t.replayRemark())
+	}
 	return tag.Inherited(err).On(failure.New(failure.HandlerFailed, "%s: %s", m, excerpt(err)).After(longestDelay(err)))
 }
 
