@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/text/duration"
@@ -93,7 +94,8 @@ func (k *addCommand) Run(ctx context.Context, a *app) error {
 	case k.TTL != 0 && k.Window != 0:
 		return cli.Usagef("--ttl and --window cannot be combined: --ttl moves the expiry each time, and --window sets it only once")
 	}
-	return k.call(ctx, a, func(ctx context.Context, c connection) error {
+	// Only a stream tells the client that a node is too old for the TTL.
+	return k.within(ctx, a, 0, client.Options{Unary: k.Window == 0}, func(ctx context.Context, c connection) error {
 		o := handles.AddOptions{Min: (*int64)(k.Min), Max: (*int64)(k.Max), Saturate: k.Saturate, TTL: k.Window}
 		var added handles.Added
 		var err error
