@@ -211,10 +211,10 @@ func (s *Store) indexTable(ctx context.Context, conn *pgx.Conn, name string) err
 		}
 	}
 	log := s.options.Logger.With(slog.String("index", table+"_by_key"))
-	log.InfoContext(ctx, "creating an index for pages")
+	log.InfoContext(ctx, "creating the global index")
 	if _, err := conn.Exec(ctx, s.expand(createKeyIndex("INDEX CONCURRENTLY", name))); err != nil {
 		return err
 	}
-	log.InfoContext(ctx, "created an index for pages")
+	log.InfoContext(ctx, "created the global index")
 	return nil
 }

@@ -128,8 +128,8 @@ func TestTheIndexByKeyIsBuiltWheneverItIsUnusable(t *testing.T) {
 			t.Errorf("the store relies on its index after %s", statement)
 		}
 		log := s.review(true)
-		wantLogged(t, log, "creating an index for pages", 1)
-		wantLogged(t, log, "created an index for pages", 1)
+		wantLogged(t, log, "creating the global index", 1)
+		wantLogged(t, log, "created the global index", 1)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestARunningStoreBuildsAMissingIndex(t *testing.T) {
 		s, err := opener()
 		must(t, err)
 		admin(t, server, `DROP INDEX q.states_by_key`)
-		for !strings.Contains(<-logged, "created an index for pages") {
+		for !strings.Contains(<-logged, "created the global index") {
 		}
 		must(t, s.Close(t.Context()))
 	}

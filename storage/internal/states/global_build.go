@@ -42,7 +42,7 @@ func (o *Options) pieceBytes() int {
 func (d *DB) buildIndexes(ctx context.Context) {
 	if d.global.voided { // the entries may have keys that an earlier release has erased
 		if err := d.pebble.Compact(ctx, []byte{kindGlobal}, []byte{kindGlobal + 1}, false); err != nil && ctx.Err() == nil {
-			d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot erase the outdated order of keys; the next purge will", causeOf(err))
+			d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot erase the outdated global index; the next purge will", causeOf(err))
 		}
 	}
 	warnedOfRoom := false

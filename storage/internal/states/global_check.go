@@ -24,7 +24,7 @@ const (
 	checkRest = 15
 )
 
-var errIndexDiffers = errors.New("the order differs from the records")
+var errIndexDiffers = errors.New("the global index differs from the records")
 
 // checkIndexes reviews the complete indexes on the schedule of the scrub, until ctx ends.
 func (d *DB) checkIndexes(ctx context.Context) {
@@ -33,7 +33,7 @@ func (d *DB) checkIndexes(ctx context.Context) {
 		complete := *d.global.complete.Load()
 		for _, prefix := range slices.Sorted(maps.Keys(complete)) {
 			if err := d.reviewIndex(ctx, complete[prefix], brief); err != nil && ctx.Err() == nil {
-				d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot check the order of keys", causeOf(err))
+				d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot check the global index", causeOf(err))
 			}
 		}
 	}
@@ -64,7 +64,7 @@ func (d *DB) reviewIndex(ctx context.Context, o *globalIndex, brief time.Time) e
 			o.CheckedAt = began.UnixMilli()
 			return nil
 		}
-		d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "the order of keys differs from the records, so pages may have been wrong; building it again",
+		d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "the global index differs from the records, so pages may have been wrong; building it again",
 			slog.String("prefix", string(o.Prefix)), problem.DamageRepaired.Recent())
 		return d.restartIndex(o)
 	})
