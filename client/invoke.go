@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/paging"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/writekeys"
@@ -100,13 +101,19 @@ func (*Client) sendable(ctx context.Context, ops []*handles.Operation) bool {
 	return ctx.Err() == nil
 }
 
-// check rejects keys that are not valid UTF-8, because protobuf cannot encode them.
+// check rejects keys and cursors that are not valid UTF-8, because protobuf cannot encode them.
 func check(op *handles.Operation) error {
 	if !utf8.ValidString(op.Key) {
 		return failure.New(failure.InvalidKey, "the key is not valid UTF-8")
 	}
 	if !utf8.ValidString(op.IdempotencyKey) {
 		return failure.New(failure.InvalidField, "the idempotency key is not valid UTF-8")
+	}
+	if op.Method.Kind != invoke.KindKey {
+		return nil
+	}
+	if in, ok := op.Request.(interface{ GetAfter() string }); ok && !utf8.ValidString(in.GetAfter()) {
+		return paging.ErrMalformedCursor
 	}
 	return nil
 }

@@ -64,11 +64,26 @@ func (c *Client) unaryOnce(ctx context.Context, op *handles.Operation) error {
 	if op.Method.Kind == invoke.KindKey && exceedsGRPCLimit(err) {
 		return failure.Wrap(err, failure.Limit, "the query is too large: %s", status.Convert(err).Message())
 	}
+	if unsent := unencodable(err, op.Request); unsent != nil {
+		return unsent
+	}
 	if err != nil {
 		err = c.failure(ctx, err, sent, op.Method.Write)
 		c.doubtAfter(err)
 	}
 	return err
+}
+
+// unencodable returns an error if a gRPC call has failed because its request cannot be encoded, and nil otherwise. gRPC reports
+// that like a fault of the node, whose outcome would be unknown.
+func unencodable(result error, request proto.Message) error {
+	if status.Code(result) != codes.Internal {
+		return nil
+	}
+	if _, err := proto.Marshal(request); err != nil {
+		return failure.Wrap(err, failure.InvalidField, "cannot encode the request: %v", err)
+	}
+	return nil
 }
 
 // exceedsGRPCLimit reports whether gRPC itself has refused a message for its size. Such an error has no reason from the node.
@@ -356,6 +371,9 @@ func (c *Client) ask(ctx context.Context, procedure string, in, out proto.Messag
 	defer c.whileWaiting(c.checkNode)()
 	var node peer.Peer
 	if err := c.conn.Invoke(c.toCluster(ctx), procedure, in, out, append(options, grpc.Peer(&node))...); err != nil {
+		if unsent := unencodable(err, in); unsent != nil {
+			return unsent
+		}
 		failed := c.failure(ctx, err, node.Addr != nil, false)
 		c.doubtAfter(failed)
 		return failed

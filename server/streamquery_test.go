@@ -218,3 +218,23 @@ func TestTheQueriesOfAStreamNeedTheirRight(t *testing.T) {
 		}
 	}
 }
+
+// A cursor or a tag often comes straight from a URL, so it can have any bytes.
+func TestAQueryWithBrokenTextFailsForGood(t *testing.T) {
+	t.Parallel()
+	c := dialForQueries(t, newQueried())
+	for _, limit := range []uint32{0, 7} { // on the stream, and as a call
+		for want, in := range map[failure.Reason]*quernv1.KeyServiceFindRequest{
+			failure.InvalidCursor: {Kind: "Order", Limit: limit, After: "\xff"},
+			failure.InvalidField:  {Kind: "Order", Limit: limit, Tag: "\xff"},
+		} {
+			err := c.Invoke(t.Context(), &handles.Operation{Method: invoke.KeyFind, Request: in, Reply: new(quernv1.KeyServiceFindResponse)})
+			if !errors.Is(err, want) {
+				t.Errorf("limit %d: got %v, want %v", limit, err, want)
+			}
+		}
+	}
+	if _, err := c.ListKeys(t.Context(), &quernv1.KeyServiceListRequest{Prefix: "\xff"}); !errors.Is(err, failure.InvalidField) {
+		t.Errorf("a list has returned %v", err)
+	}
+}
