@@ -127,7 +127,7 @@ const lingeringText = "its run has canceled it, but must wait for its result; ma
 // because no timeout can end it, and it may poll for something that nobody is going to do.
 func (e *engine) reportLingering(t *grains.TaskTurn, path string, err error) error {
 	later, ok := errors.AsType[grains.Later](err)
-	if refusal, _ := errors.AsType[*failure.Error](err); refusal.NotNow() {
+	if refusal, isFailure := errors.AsType[*failure.Error](err); isFailure && refusal.NotNow() {
 		later, ok = grains.Later(refusal.RetryAfter), true
 	}
 	if !ok {

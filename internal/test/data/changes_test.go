@@ -195,7 +195,7 @@ func TestCopyFollowsTheStoredOrder(t *testing.T) {
 	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		r.Deploy(orders().TrackChanges())
 		bubble.Pass(time.Second)
-		for _, key := range strings.Fields("g f e d c b a") {
+		for key := range strings.FieldsSeq("g f e d c b a") {
 			r.set(key, order{Cents: 1})
 		}
 		few := testnode.FewChanges{To: r, Limit: 3}

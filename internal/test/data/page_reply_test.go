@@ -126,7 +126,7 @@ func TestACanceledPageStopsWithinItsRound(t *testing.T) {
 			r.set(fmt.Sprint("k", i), order{Labels: strings.Split("abcdefghijklmnopqrstuvwxyz", "")})
 		}
 		rare := byLabel.Where("", "!=", "a")
-		for _, label := range strings.Split("bcdefghijklmnopqrstuvwxy", "") {
+		for label := range strings.SplitSeq("bcdefghijklmnopqrstuvwxy", "") {
 			rare = rare.Where("", "!=", label)
 		}
 		if _, _, err := rare.Page(t.Context(), r, grains.Range[string]{}, 1); err != nil || store.merges.Swap(0) < 2 {

@@ -50,7 +50,7 @@ var (
 	askOslo    = grains.Read[struct{}, string]("Order", "AskOslo")
 	errand     = grains.NewTask[struct{}, struct{}]("Order", "Errand")
 	orderLines = grains.NewTable[int, bool]("Order", "lines")
-	orderTrail   = grains.NewFeed[bool]("Order", "log")
+	orderTrail = grains.NewFeed[bool]("Order", "log")
 )
 
 // A shop is a node whose orders can expire.

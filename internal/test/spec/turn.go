@@ -174,7 +174,7 @@ func (t *turn) perform(d *draft, a Action, id string) {
 	case Expire:
 		d.setExpiry(t.now, a.N)
 
-	case Require, Refuse, Fail, Panic, Delete, DeleteIdle, Purge:
+	case Require, Refuse, PutOff, Fail, Panic, Delete, DeleteIdle, Purge:
 		// They decide how the turn ends; see run.
 	case Invoke, Afresh:
 		// The job has made the call; see continueJob.

@@ -6,6 +6,7 @@ package verdicts
 
 import (
 	"encoding/json"
+	"errors"
 	"maps"
 	"time"
 
@@ -71,8 +72,8 @@ func encode(all []Verdict, withDetails bool) []byte {
 // Detach splits the error of a transaction into that error without its verdicts, and those in their encoded form, which
 // may be empty. A handler that passes the error on thus reveals nothing about the other operations.
 func Detach(err error) (verdicts Encoded, _ error) {
-	e, _ := err.(*failure.Error)
-	if !e.NotNow() || e.Details()[detail] == "" {
+	e, ok := errors.AsType[*failure.Error](err)
+	if !ok || !e.NotNow() || e.Details()[detail] == "" {
 		return "", err
 	}
 	details := maps.Clone(e.Details())

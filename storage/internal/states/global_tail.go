@@ -218,7 +218,7 @@ func (r *tailEntries) search() [][]byte {
 		if belowEnd == r.keys.Backward {
 			return false
 		}
-		prefetch.Lines(unsafe.Pointer(&at(o.chunks, e.ref)[0]))
+		prefetch.Lines(unsafe.Pointer(&at(o.chunks, e.ref)[0])) //nolint:gosec // nothing reads through the pointer
 		r.found = append(r.found, e)
 		return len(r.found) < r.most
 	}

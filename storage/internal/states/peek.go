@@ -92,7 +92,7 @@ func (t *Tail) prefetchSlot(shard uint32, hash uint64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.count > 0 {
-		prefetch.Lines(unsafe.Pointer(&s.slots[hash&uint64(len(s.slots)-1)]))
+		prefetch.Lines(unsafe.Pointer(&s.slots[hash&uint64(len(s.slots)-1)])) //nolint:gosec // nothing reads through the pointer
 	}
 }
 
@@ -103,7 +103,7 @@ func prefetchBytes(b []byte) {
 	for at := 0; at < len(b); {
 		n := 0
 		for ; n < len(lines) && at < len(b); n++ {
-			lines[n] = unsafe.Pointer(&b[at])
+			lines[n] = unsafe.Pointer(&b[at]) //nolint:gosec // nothing reads through the pointer
 			at += lineBytes
 		}
 		prefetch.Lines(lines[:n]...)
