@@ -132,7 +132,7 @@ linters:
         linters: [gosec]
         text: G103
       # A page takes over the states that it has read.
-      - path: ^actors/internal/query/find\.go
+      - path: ^actors/internal/query/find_reply\.go
         linters: [gosec]
         text: G103
       # A direct write needs a buffer with an aligned address.

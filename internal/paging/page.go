@@ -16,13 +16,13 @@ func AddCursors(page *quernv1.KeyServiceFindResponse, backward bool) {
 	}
 	cursors, stamp := Cursors{Store: of.GetStore(), Query: of.GetQuery()}, Stamp{Conditions: of.GetConditions(), Backward: backward}
 	const usualCursor = 64
-	text := make([]byte, 0, usualCursor*(len(page.GetGrains())+2)) // is only appended to
+	text := make([]byte, 0, usualCursor*(len(page.GetGrains())+2))
 	position := make([]byte, 0, 128)
 	for _, g := range page.GetGrains() {
 		start := len(text)
 		position = append(append(position[:0], g.GetBinaryValue()...), g.GetKey()...)
 		text = cursors.AppendStamped(text, position, stamp)
-		g.Cursor = unsafe.String(&text[start], len(text)-start)
+		g.Cursor = unsafe.String(&text[start], len(text)-start) //nolint:gosec // text is only appended to
 	}
 }
 

@@ -89,6 +89,6 @@ func readString(f *codec.Fields, number protowire.Number, into *string) bool {
 		return true
 	}
 	b := f.Bytes()
-	*into = unsafe.String(unsafe.SliceData(b), len(b))
+	*into = unsafe.String(unsafe.SliceData(b), len(b)) //nolint:gosec // the bytes never change; see Request.Message
 	return utf8.Valid(b)
 }

@@ -90,7 +90,7 @@ func (c *rowCache) tableOf(hash uint64) *rowTable {
 // prefetchSlot requests the memory that likelyRecord reads.
 func (c *rowCache) prefetchSlot(shard uint32, hash uint64) {
 	if t := c.tableOf(hash); t != nil {
-		prefetch.Lines(unsafe.Pointer(&t.slots[rowFingerprint(shard, hash)&uint32(len(t.slots)-1)]))
+		prefetch.Lines(unsafe.Pointer(&t.slots[rowFingerprint(shard, hash)&uint32(len(t.slots)-1)])) //nolint:gosec // nothing reads through the pointer
 	}
 }
 
