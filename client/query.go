@@ -52,6 +52,8 @@ func (c *Client) query(ctx context.Context, info *callinfo.Info, op *handles.Ope
 			return op.Err
 		case ctx.Err() != nil:
 			return contextEnded(ctx.Err())
+		case c.closed.Load():
+			return c.readFailure(failed)
 		case failed.Reason == failure.Limit: // also if the query has met a limit of its own, which the call then reports
 			small.Store(false)
 		case failed.Reason != failure.Unreachable && failed.Reason != failure.Stopping:

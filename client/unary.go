@@ -18,6 +18,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/paging"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -39,7 +40,7 @@ func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
 		moved := errors.Is(context.Cause(try), errUnready)
 		done()
 		if err == nil || !moved || ctx.Err() != nil {
-			return readFailure(err)
+			return c.readFailure(err)
 		}
 	}
 }
@@ -383,12 +384,15 @@ func (c *Client) ask(ctx context.Context, procedure string, in, out proto.Messag
 
 // read is like ask, for a call that changes nothing.
 func (c *Client) read(ctx context.Context, procedure string, in, out proto.Message, options ...grpc.CallOption) error {
-	return readFailure(c.ask(ctx, procedure, in, out, options...))
+	return c.readFailure(c.ask(ctx, procedure, in, out, options...))
 }
 
 // readFailure adapts a result of Client.failure, or nil, to a call that changes nothing. If the reply of such a call is
-// lost, its outcome is not in doubt, and the caller can retry.
-func readFailure(err error) error {
+// lost, its outcome is not in doubt, and the caller can retry unless the client is closed.
+func (c *Client) readFailure(err error) error {
+	if err != nil && c.closed.Load() {
+		return failure.Wrap(paging.ErrClosed, errClosed.Reason, "%s", errClosed.Message)
+	}
 	cause := errors.Unwrap(err)
 	if cause == nil || !errors.Is(err, failure.OutcomeUnknown) {
 		return err

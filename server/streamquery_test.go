@@ -3,10 +3,12 @@ package server_test
 import (
 	"context"
 	"errors"
+	"iter"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 	"google.golang.org/protobuf/proto"
@@ -237,4 +239,38 @@ func TestAQueryWithBrokenTextFailsForGood(t *testing.T) {
 	if _, err := c.ListKeys(t.Context(), &quernv1.KeyServiceListRequest{Prefix: "\xff"}); !errors.Is(err, failure.InvalidField) {
 		t.Errorf("a list has returned %v", err)
 	}
+}
+
+// The loops over pages retry a node that cannot be reached, a follower even for ever.
+func TestClosingAClientEndsItsQueries(t *testing.T) {
+	t.Parallel()
+	b := newQueried()
+	c := dialForQueries(t, b)
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second) // is shorter than the retries of a page
+	defer cancel()
+	go func() {
+		<-b.waiting
+		_ = c.Close()
+	}()
+	for _, loop := range []struct {
+		name string
+		err  error
+	}{
+		{"a page in flight", firstError(invoke.FindGrains(ctx, c, &quernv1.KeyServiceFindRequest{Kind: "Order", From: "wait"}))},
+		{"a follower", firstError(invoke.FollowChanges(ctx, c, &quernv1.KeyServiceChangesRequest{Kind: "Order"}))},
+		{"a list of keys", firstError(handles.Keys(ctx, c, "Order", handles.KeyOptions{}))},
+	} {
+		if !errors.Is(loop.err, failure.Canceled) || !strings.Contains(loop.err.Error(), "the client is closed") {
+			t.Errorf("%s has ended with %v", loop.name, loop.err)
+		}
+	}
+}
+
+func firstError[V any](all iter.Seq2[V, error]) error {
+	for _, err := range all {
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

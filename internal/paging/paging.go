@@ -15,6 +15,9 @@ import (
 // retryTimeout is how long a page is retried while it is temporarily unavailable.
 const retryTimeout = 30 * time.Second
 
+// ErrClosed is the cause of a read that has failed because its client is closed. No retry can help, whatever the failure's reason.
+var ErrClosed = errors.New("paging: the client is closed")
+
 // Pages yields all pages in order, and stops after an error. The given function takes a cursor,
 // and returns the page that follows the cursor, together with the next cursor. After the last
 // page, the next cursor is empty. If the function fails temporarily, it is retried.
@@ -65,7 +68,7 @@ func fetch[P any](ctx context.Context, read func(context.Context, string) (P, st
 			return &result[P]{page, next, nil}
 		}
 		e, ok := errors.AsType[*failure.Error](err)
-		if !ok || (!e.Retryable() && e.Outcome() != failure.Unknown) || time.Since(began) > retryTimeout {
+		if !ok || errors.Is(err, ErrClosed) || (!e.Retryable() && e.Outcome() != failure.Unknown) || time.Since(began) > retryTimeout {
 			return &result[P]{page, "", err}
 		}
 		if !wake.After(max(pauses.Next(), e.RetryAfter), ctx.Done()) {

@@ -174,7 +174,7 @@ func mayPass(err error) bool {
 	if !ok {
 		return errors.Is(err, context.DeadlineExceeded)
 	}
-	if e.Reason == failure.Stopping || e.Reason == failure.IndexNotReady || e.Reason == failure.Internal {
+	if e.Reason == failure.Stopping || e.Reason == failure.IndexNotReady || e.Reason == failure.Internal || errors.Is(err, paging.ErrClosed) {
 		return false
 	}
 	return e.Retryable() || e.Outcome() == failure.Unknown
