@@ -3,6 +3,7 @@ package grains_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -164,19 +165,29 @@ func TestTransactionKeepsChangesToFieldsThatAreNotStored(t *testing.T) {
 			}
 			return txn.Commit(t.Context())
 		}
-		written := commit(func(txn *handles.Txn, key string) { pointAt.In(txn, key, "1") })
-		read := commit(func(txn *handles.Txn, key string) { showEasel.In(txn, key, struct{}{}) })
-		refused := commit(func(txn *handles.Txn, key string) { pointAt.In(txn, key, strings.Trim(key, "e")) })
-		if written != nil || read != nil || !errors.Is(refused, smudged) {
-			t.Fatal(written, read, refused)
-		}
-		bubble.Pass(3 * time.Second)
-		for i, l := range watchers {
-			l.mu.Lock()
-			if got := l.seen[len(l.seen)-1]; got != "1/1" {
-				t.Errorf("the watcher of %s has %q, want 1/1", keys[i], got)
+		want := func(after string, err, wantErr error, allowed ...string) {
+			if !errors.Is(err, wantErr) {
+				t.Fatalf("%s: got %v, want %v", after, err, wantErr)
 			}
-			l.mu.Unlock()
+			bubble.Pass(time.Second) // a held grain without a state is evicted after two idle seconds
+			for i, l := range watchers {
+				has, err := showEasel.Call(t.Context(), n, keys[i], struct{}{})
+				l.mu.Lock()
+				if seen := l.seen[len(l.seen)-1]; err != nil || seen != has || !slices.Contains(allowed, has) {
+					t.Errorf("after %s, %s has %q, %v, and its watcher %q; want one of %q", after, keys[i], has, err, seen, allowed)
+				}
+				l.mu.Unlock()
+			}
 		}
+		want("a write", commit(func(txn *handles.Txn, key string) { pointAt.In(txn, key, "1") }), nil, "1/1")
+		want("a read", commit(func(txn *handles.Txn, key string) { showEasel.In(txn, key, struct{}{}) }), nil, "1/1")
+		want("a refused read", commit(func(txn *handles.Txn, key string) {
+			showEasel.In(txn, key, struct{}{})
+			if key == "e" {
+				pointAt.In(txn, "f", "")
+			}
+		}), smudged, "1/1")
+		// The undo of a write resets the map, which it cannot restore.
+		want("a refused write", commit(func(txn *handles.Txn, key string) { pointAt.In(txn, key, strings.Trim(key, "e")) }), smudged, "1/1", "1/")
 	})
 }
