@@ -64,5 +64,6 @@
 // The nodes that wrote the data had their clocks set 50 years ahead. A shard's clock never goes
 // backward, so the idempotency keys, sessions and times to live do not expire, no matter when the
 // tests run. The export is an exception: it was written with a correct clock, so the test shifts
-// the export's timestamps to the present before importing the file.
+// the export's timestamps to the present before importing the file. It does the same with the time in
+// a cursor of changes.
 package compat

@@ -4,6 +4,7 @@ package compat
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -18,6 +19,8 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/paging"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/gazette"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/ledger"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/notebook"
@@ -165,6 +168,17 @@ func checkLedgers(t *testing.T, c *client.Client) {
 	wantStrings(t, "the changes from the beginning", all, "idle 100", "payee 230", "payer -30")
 }
 
+// renewed gives a recorded cursor of changes the current time, because a node refuses it after a week.
+func renewed(t *testing.T, cursor grains.Cursor) grains.Cursor {
+	t.Helper()
+	of := paging.Cursors{Query: paging.Fingerprint("Ledger", kind.Changes)}
+	position, store, err := of.Decode(string(cursor))
+	must(t, err)
+	of.Store = store
+	_, timeBytes := binary.Varint(position)
+	return grains.Cursor(of.Encode(append(binary.AppendVarint(nil, time.Now().UnixMilli()), position[timeBytes:]...)))
+}
+
 // resume checks that the release's cursors continue where they have stopped.
 func (c *conversation) resume(t *testing.T, addr string) {
 	t.Helper()
@@ -174,7 +188,7 @@ func (c *conversation) resume(t *testing.T, addr string) {
 	node := dial(t, addr)
 	rest, _ := standings(t, node, c.Cursors.Scan)
 	wantStrings(t, "the index after the cursor", rest, "payee 230", "payer -30")
-	changed, _, err := changes(t, node, c.Cursors.Changes)
+	changed, _, err := changes(t, node, renewed(t, c.Cursors.Changes))
 	must(t, err)
 	wantStrings(t, "the changes after the cursor", changed, "closed deleted", "erased deleted", "payee 230", "payer -30")
 }
