@@ -18,7 +18,7 @@ import (
 // topics lists the topics of the manual in reading order.
 var topics = []string{
 	"start", "shop", "patterns", "actors", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
-	"invariants", "recipes", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
+	"invariants", "recipes", "rate-limits", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
 	"concepts", "generate", "declarations", "counters", "callers", "mistakes", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"troubleshooting", "console", "proxies", "kubernetes", "replication", "postgres", "servers", "memory", "backup", "moving", "overload", "crashes", "clocks",
 	"libraries", "upgrade", "formats", "benchmarks", "verification", "architecture",
