@@ -31,7 +31,7 @@ func TestManualStatesThePauses(t *testing.T) {
 	for event, pause := range map[string]time.Duration{
 		"stops on SIGTERM":                c.drainLimit(nil, false) + moveWrites,
 		"too busy to drain in two tries":  c.drainLimit(nil, true) + moveWrites,
-		"and the store is durable":        challenged,
+		"then refuses connections":        challenged,
 		"cut off from the network":        takeover,
 		"has the leading Consul server":   election + takeover,
 		"loses its data or is restored":   takeover,

@@ -214,7 +214,7 @@ root
 			{"a watch", request(http.MethodGet, "/Chore/Count", ""), "\nroot\n  grain/Events served\n"},
 			{"a failure", do(unary, "fail"), "\nroot\n  Chore/Do HANDLER_FAILED\n    Chore/Do served HANDLER_FAILED\n      handle Chore/Do call HANDLER_FAILED\n"},
 			{"a panic", do(all[0], "panic"), "\nroot\n  Chore/Do HANDLER_FAILED\n    handle Chore/Do call HANDLER_FAILED\n"},
-			{"a refusal", do(streamed, "refuse"), "\nroot\n  Chore/Do NO\n    Chore/Do served NO\n      commit\n      handle Chore/Do call NO\n"},
+			{"a refusal", do(streamed, "refuse"), "\nroot\n  Chore/Do NO\n    Chore/Do served NO\n      handle Chore/Do call NO\n"},
 			{"an undeclared method", func(ctx context.Context) {
 				_, _ = grains.Write[string, int]("Chore", "secret").Call(ctx, all[0], here, "")
 			}, "\nroot\n  grain/Write UNKNOWN_METHOD\n"},

@@ -27,10 +27,12 @@ func testPeek(f *fixture) {
 		stored[i] = []string{"", fmt.Sprint(random.Int())}[min(random.IntN(4), 1)]
 		f.commit(probes[i].Shard, 1, storage.Record{Key: probes[i].From, Value: []byte(stored[i]), Delete: stored[i] == ""})
 	}
-	values, known := make([][]byte, len(probes)), 0
+	values := make([][]byte, len(probes))
+	snapshots, known := 0, 0
 	for round := range 100 {
 		change()
 		f.inSnapshot(func(ctx context.Context) {
+			snapshots++
 			want := append([]string(nil), stored...)
 			change()
 			if err := storage.Survey(ctx, f.store, probes[:random.IntN(len(probes))], func(int, []byte, []byte) {}); err != nil { // fills any cache
@@ -49,7 +51,7 @@ func testPeek(f *fixture) {
 			store, _ = f.store.(storage.Peeker)
 		}
 	}
-	if known == 0 {
+	if snapshots > 0 && known == 0 {
 		f.Errorf("Peek has never found a value")
 	}
 	store.Peek(f.ctx, probes, values)

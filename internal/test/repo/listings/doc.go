@@ -9,7 +9,8 @@
 //     in the output matches any text.
 //   - go is either an excerpt from an example, which is tested elsewhere, or a whole program,
 //     which is built and run.
-//   - sql is run by the superuser of a PostgreSQL server.
+//   - sql is run by the superuser of a PostgreSQL server. The tests in storage/postgres run
+//     the statement that needs Quern's tables.
 //   - hcl is either configuration, with which a Consul agent must start, or ACL rules, which
 //     the tests in cluster/consul must cover.
 //

@@ -138,7 +138,9 @@ func TestListings(t *testing.T) {
 						case "hcl":
 							configure(t, text)
 						case "sql":
-							administer(t, database(), text)
+							if !strings.Contains(text, " ON quern.") {
+								administer(t, database(), text)
+							}
 						default:
 							t.Errorf("no test runs listings in language %s:\n%s", language, text)
 						}
