@@ -135,7 +135,7 @@ alternatives chromium consul etcd grpcio kubernetes nats pgbouncer postgres prom
 
 .PHONY: grpcurl
 grpcurl:
-	@scripts/tool.sh github.com/fullstorydev/grpcurl/cmd/grpcurl 1.9.3
+	@$(QUICK) scripts/tool.sh github.com/fullstorydev/grpcurl/cmd/grpcurl 1.9.4
 
 .PHONY: lint
 lint: lint-go lint-proto ## Run lint-go and lint-proto
@@ -240,17 +240,16 @@ $(PLUGINS)/buf: tools/go.mod scripts/buf.sh
 
 .PHONY: linter
 linter:
-	@scripts/tool.sh github.com/golangci/golangci-lint/v2/cmd/golangci-lint 2.12.2
+	@$(QUICK) scripts/tool.sh github.com/golangci/golangci-lint/v2/cmd/golangci-lint 2.16.0
 
 .PHONY: plugins
-plugins: $(PLUGINS)/.built
-	$(QUICK) go build -o $(PLUGINS)/ ./cmd/protoc-gen-quern
+plugins: $(PLUGINS)/.built # protoc-gen-go has the version of Quern's protobuf library
+	$(QUICK) go build -o $(PLUGINS)/ ./cmd/protoc-gen-quern google.golang.org/protobuf/cmd/protoc-gen-go
 
 # The caller's GOFLAGS, such as -race, are meant for Quern and not for the tools.
 $(PLUGINS)/.built: tools/go.mod tools/go.sum
 	mkdir -p $(PLUGINS)
 	GOFLAGS='$(QUICK_FLAGS)' go build -modfile=tools/go.mod -o $(PLUGINS)/ \
-	  google.golang.org/protobuf/cmd/protoc-gen-go \
 	  google.golang.org/grpc/cmd/protoc-gen-go-grpc \
 	  connectrpc.com/connect/cmd/protoc-gen-connect-go \
 	  github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto

@@ -5,8 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"github.com/quern-io/quern/internal/shardcount"
 	"github.com/quern-io/quern/keyspace"

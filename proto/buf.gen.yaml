@@ -25,6 +25,8 @@ plugins:
       - quern.v1.MapServicePutResponse
       - quern.v1.MapServiceGetRequest
       - quern.v1.MapServiceGetResponse
+      - quern.v1.Guard
+      - quern.v1.LockServiceGetResponse
       - quern.v1.GrainCommand
       - quern.v1.GrainReply
       - quern.v1.GrainServicePollRequest

@@ -214,20 +214,20 @@ fetch_chromium() {
 	fi
 	if [[ ! -f .tools/axe/axe.min.js ]]; then
 		mkdir -p .tools/axe
-		(cd .tools/axe && archive=$(npm pack --silent axe-core@4.10.3) && tar -xzf "$archive" --strip-components=1 package/axe.min.js) ||
+		(cd .tools/axe && archive=$(npm pack --silent axe-core@4.14.2) && tar -xzf "$archive" --strip-components=1 package/axe.min.js) ||
 			unavailable axe-core "npm is missing or the download failed"
 	fi
 	echo "chromium: $(command -v chromium || echo in .tools/chromium)"
 }
 
-# fetch_typescript installs Node.js from conda-forge, or uses the one on PATH if micromamba is missing. It then
+# fetch_typescript installs Node.js from conda-forge, unless the one on PATH has the right major version. It then
 # installs the npm packages that package-lock.json pins.
 fetch_typescript() {
-	version=22.22.3
+	version=26
 	project=internal/test/long/testdata/typescript
 
 	PATH=$PWD/.tools/node/bin:$PATH
-	if [[ $(node --version 2>/dev/null) != "v$version" ]] && command -v micromamba >/dev/null; then
+	if [[ $(node --version 2>/dev/null) != "v$version".* ]] && command -v micromamba >/dev/null; then
 		rm -rf .tools/node
 		micromamba create --yes --quiet --prefix "$PWD/.tools/node" --channel conda-forge "nodejs=$version" >/dev/null ||
 			unavailable typescript "micromamba cannot install Node.js $version"
@@ -247,7 +247,7 @@ fetch_typescript() {
 
 # fetch_nats builds the NATS server from its Go module.
 fetch_nats() {
-	version=v2.15.3
+	version=v2.15.4
 	to=$PWD/.tools/nats-server/bin
 	if [[ $("$to/nats-server" --version 2>/dev/null) != *" $version" ]]; then
 		GOBIN=$to go install "github.com/nats-io/nats-server/v2@$version" || unavailable nats "cannot download or build it"

@@ -7,7 +7,6 @@
 #   seeds          the other packages that have randomized tests, with fresh seeds
 #   race/DIR       a package's system tier with the race detector, also in the nodes that it starts
 #   race/first     the first tier of the concurrent packages that `make test-all` runs without the detector
-#   newest         the packages that depend most on the standard library, with the newest Go release
 #   build/OS:ARCH  compiles Quern and the examples for another platform
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -20,8 +19,6 @@ fi
 pattern=${1:-.}
 logs=.tools/long
 
-# The newest release of Go, which the go command downloads.
-newest=go1.27.3
 # These targets run processes in real time, and often wait. The others run beside them at a lower priority.
 waiting='/(internal/test/(cluster|console|crash|e2e|kubernetes|long|web)|examples/.*|cluster/consul|storage/postgres)$'
 # This matches the test files that the tag long adds or enlarges.
@@ -36,7 +33,6 @@ targets() {
 	packages "$longFile" | sed 's,^,long/,'
 	echo seeds
 	printf 'race/%s\n' first cluster/consul storage/{embedded,postgres,replicated} internal/test/{cluster,crash,e2e,sim}
-	echo newest
 	printf 'build/%s\n' linux:{arm64,386} darwin:arm64 windows:amd64
 }
 
@@ -71,14 +67,7 @@ run() {
 		"${test[@]}" -race . ./handles ./workflow ./internal/node/... ./internal/test/{data,txn} \
 			./internal/{security/access,security/certs,kind/fanout,kind/locals,sys/linger,observe/tracing,transfer}
 		;;
-	race/internal/test/e2e) # Its nodes share one process, and miss their deadlines on one thread. It has no synctest bubble.
-		"${test[@]}" -race -tags=system -parallel=2 -cpu=2 "./$name"
-		;;
 	race/*) "${test[@]}" -race -tags=system -parallel=2 "./$name" ;;
-	newest)
-		GOTOOLCHAIN=$newest "${test[@]}" . ./client ./grains/... ./server/... ./workflow \
-			./internal/{command,generate,sys/crashoutput,values/...,wire} ./server/internal/openapi
-		;;
 	build/*) # The rigs of the tests need Linux. Nothing runs this code, so it need not be optimized.
 		go list ./... | grep -Ev '/(internal/test|bench/peers)(/|$)' |
 			GOOS=${name%:*} GOARCH=${name#*:} CGO_ENABLED=0 xargs go build -gcflags='all=-N -l -dwarf=false'

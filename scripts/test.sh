@@ -20,10 +20,6 @@ if [[ " $* " == *" -race "* ]]; then
 	export CGO_ENABLED=1 CGO_CFLAGS="-O0 -g0"
 	# Each test binary, and each command that a test runs, would otherwise wait for a second before it exits.
 	export GORACE="atexit_sleep_ms=0 ${GORACE:-}"
-	# In Go 1.26, all timers of a synctest bubble share one context of the race detector, which
-	# crashes if two threads fire timers at once. The detector also finds races with one thread,
-	# and the nodes that a test starts still use all CPUs.
-	set -- -cpu=1 "$@"
 fi
 tier=
 tagged=' -tags=(smoke|system|long)'

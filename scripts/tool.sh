@@ -12,7 +12,7 @@ if [[ ! -f $to/$version ]]; then
 	if ! command -v micromamba >/dev/null ||
 		! micromamba create --yes --quiet --prefix "$to" --override-channels --channel conda-forge "$name=$version" >/dev/null; then
 		rm -rf "$to"
-		GOBIN=$to/bin GOFLAGS= go install "$package@v$version"
+		GOBIN=$to/bin go install "$package@v$version"
 	fi
 	touch "$to/$version"
 fi

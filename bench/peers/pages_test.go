@@ -20,7 +20,7 @@ const (
 	purchases = 30_000
 	pageRows  = 20
 
-	newestLoad = "the newest 20"
+	newestLoad = "a page of 20 rows"
 )
 
 type purchase struct {

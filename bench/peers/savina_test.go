@@ -49,7 +49,7 @@ func (g game) messages() int {
 	}
 }
 
-const bigLoad = "messages among 120 actors (big)"
+const bigLoad = "messages among 120 actors"
 
 var savina = []struct {
 	name string

@@ -7,8 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"github.com/quern-io/quern/cluster"
 )

@@ -5,8 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/lease"

@@ -48,7 +48,7 @@ func TestTypeScriptWorker(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	js.Run(t, "node_modules/typescript/bin/tsc", "--strict", "--skipLibCheck", "--target", "es2022", "--module", "nodenext", "worker.mts")
+	js.Run(t, "node_modules/tsc/bin/tsc", "--strict", "--skipLibCheck", "--target", "es2022", "--module", "nodenext", "worker.mts")
 	testWorker(t, js.Command(t, "worker.mjs"))
 }
 

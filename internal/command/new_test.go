@@ -46,7 +46,7 @@ func TestTheImageFitsTheProject(t *testing.T) {
 func TestDevSeesTheFirstFileOfADirectory(t *testing.T) {
 	dir := t.TempDir()
 	writeFiles(t, dir, map[string]string{
-		"go.mod": "module app\n\ngo 1.26\n", "page/index.html": "", "page/css/": "", "words/": "",
+		"go.mod": "module app\n\ngo 1.27\n", "page/index.html": "", "page/css/": "", "words/": "",
 		"main.go": `package main
 			import ("embed"; "app/words")
 			//go:embed page
@@ -74,7 +74,7 @@ func TestDevOffersToStartAfresh(t *testing.T) {
 			println("started empty")
 		}`
 	writeFiles(t, dir, map[string]string{
-		"go.mod": "module app\n\ngo 1.26\n", "main.go": main, "data/": "",
+		"go.mod": "module app\n\ngo 1.27\n", "main.go": main, "data/": "",
 		"poll.go": "package main\nimport \"github.com/quern-io/quern/grains\"\n//quern:kind\ntype Poll struct{}\nfunc (*Poll) Vote(*grains.Turn) {}\n",
 	})
 	if err := errors.Join(generate.Write(io.Discard, dir), os.Remove(filepath.Join(dir, "poll.go"))); err != nil {

@@ -9,7 +9,7 @@ import (
 
 func TestAPackageWhoseNameDiffersFromItsPath(t *testing.T) {
 	t.Chdir(t.TempDir())
-	save(t, "go.mod", "module bank\n\ngo 1.26\n")
+	save(t, "go.mod", "module bank\n\ngo 1.27\n")
 	save(t, "go-money/money.go", "package money\ntype Cents int64")
 	using := account + "func (a *Account) Add(*grains.Turn, money.Cents)\n"
 	save(t, "bank.go", using)

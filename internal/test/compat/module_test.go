@@ -36,7 +36,7 @@ func brokenModule(t *testing.T) (all []breakage) {
 			all = append(all, breakage{"module " + what, string(out)})
 		}
 	}
-	check("types", "node_modules/typescript/bin/tsc", "--strict", "--noEmit", "--skipDefaultLibCheck", "--target", "es2022", "--module", "nodenext", "types.ts")
+	check("types", "node_modules/tsc/bin/tsc", "--strict", "--noEmit", "--skipDefaultLibCheck", "--target", "es2022", "--module", "nodenext", "types.ts")
 	check("page", "page.js", "current", "http://"+node.HTTPAddr())
 	check("cached", "page.js", "released", "http://"+node.HTTPAddr())
 	return all

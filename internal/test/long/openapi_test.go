@@ -97,8 +97,8 @@ func TestTypeScriptClient(t *testing.T) {
 	}
 	for _, args := range [][]string{
 		{"node_modules/openapi-typescript/bin/cli.js", url + "/openapi.json", "--output", "api.ts"},
-		{"node_modules/typescript/bin/tsc", "--strict", "--skipLibCheck", "--target", "es2022", "--module", "nodenext", "client.ts"},
-		{"node_modules/typescript/bin/tsc", "--strict", "--target", "es2022", "--module", "nodenext", "module.ts"},
+		{"node_modules/tsc/bin/tsc", "--strict", "--skipLibCheck", "--target", "es2022", "--module", "nodenext", "client.ts"},
+		{"node_modules/tsc/bin/tsc", "--strict", "--target", "es2022", "--module", "nodenext", "module.ts"},
 		{"client.js", url},
 		{"module.js", url},
 	} {

@@ -165,10 +165,8 @@ func newLog(seed uint64) (*os.File, error) {
 // of the whole process, so no other test may run at the same time.
 func runHere(t *testing.T, p plan, log io.Writer, beat func()) (r report) {
 	t.Helper()
-	if tier.Race || replay.Enabled() {
-		// In Go 1.26, all timers of a bubble share one context of the race detector, which crashes
-		// if two threads run timers at once. The overlay needs a single processor too.
-		p.processors = 1
+	if replay.Enabled() {
+		p.processors = 1 // the overlay needs that
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(p.processors))
 	defer parallel.Randomize(parallel.Randomize(p.uses(parallelCommits)))

@@ -60,5 +60,5 @@ func TestModuleRefusals(t *testing.T) {
 		t.Fatal(err)
 	}
 	js.Run(t, "refusals.js", serveSite(t, tillSite(t)).URL+"/api")
-	js.Run(t, "node_modules/typescript/bin/tsc", "--strict", "--noEmit", "--target", "es2022", "--module", "nodenext", "refusals.ts")
+	js.Run(t, "node_modules/tsc/bin/tsc", "--strict", "--noEmit", "--target", "es2022", "--module", "nodenext", "refusals.ts")
 }

@@ -1,6 +1,6 @@
 module savina
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/anthdm/hollywood v1.0.5

@@ -48,7 +48,7 @@ func checkTier(t *testing.T, path string) {
 	if found := privateSwitch.Find(source); found != nil {
 		t.Errorf("%s contains %s: use package tier or seeds", path, found)
 	}
-	if builtWith(t, path) || builtWith(t, path, "go1.27", "goexperiment.jsonv2") { // the long target newest has those tags
+	if builtWith(t, path) {
 		if found := processImport.FindSubmatch(source); found != nil {
 			t.Errorf("%s imports %s, so it needs the tag system or long", path, found[1])
 		}

@@ -9,8 +9,8 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
-// A Project is a temporary directory in which Node.js runs. Its node_modules has the TypeScript compiler,
-// React and openapi-typescript.
+// A Project is a temporary directory in which Node.js runs. Its node_modules has the TypeScript compiler as
+// "tsc", React and openapi-typescript. The latter needs the API of TypeScript 5, which is there as "typescript".
 type Project struct {
 	Dir  string
 	node string

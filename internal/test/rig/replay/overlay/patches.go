@@ -7,10 +7,22 @@ var (
 	runtimeFile string
 	//go:embed abi.go.txt
 	abiFile string
+	//go:embed maps.go.txt
+	mapsFile string
 )
 
 // additions has the new files of Go's source tree.
-var additions = map[string]string{"runtime/replay.go": runtimeFile, "internal/abi/replay.go": abiFile}
+var additions = map[string]string{
+	"runtime/replay.go":               runtimeFile,
+	"internal/abi/replay.go":          abiFile,
+	"internal/runtime/maps/replay.go": mapsFile,
+}
+
+// Maps with keys of 32 or 64 bits, such as pointers, do not call their Hasher.
+const (
+	inlineHash = "if memHashAESImplemented && UseAeshash {"
+	replayHash = "if abi.ReplayHash != nil { k := key; hash = typ.ReplayHasher(abi.NoEscape(unsafe.Pointer(&k)), m.seed) } else " + inlineHash
+)
 
 // A patch changes a file of Go's source tree. No patch adds a line, so stack traces stay right.
 type patch struct {
@@ -52,7 +64,7 @@ var patches = []patch{
 	{"internal/runtime/maps/map.go", "", ".Hasher(", ".ReplayHasher("},
 	{"internal/runtime/maps/table.go", "", ".Hasher(", ".ReplayHasher("},
 	{"internal/runtime/maps/runtime.go", "", ".Hasher(", ".ReplayHasher("},
-	{"internal/runtime/maps/runtime_fast32.go", "", ".Hasher(", ".ReplayHasher("},
-	{"internal/runtime/maps/runtime_fast64.go", "", ".Hasher(", ".ReplayHasher("},
+	{"internal/runtime/maps/runtime_fast32.go", "", inlineHash, replayHash},
+	{"internal/runtime/maps/runtime_fast64.go", "", inlineHash, replayHash},
 	{"internal/sync/hashtriemap.go", "", ".Hasher", ".ReplayHasher"},
 }
