@@ -134,7 +134,7 @@ func (b *building) End() {}
 
 func (b *building) set(key, value []byte) {
 	b.err = b.batch.Set(key, value, nil)
-	if b.err == nil && b.batch.Len() >= checkpointBatch {
+	if b.err == nil && isFull(b.batch) {
 		b.err = (*Builder)(b).commit()
 	}
 	if b.err == nil && b.written >= buildBytes {

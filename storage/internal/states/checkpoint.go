@@ -100,7 +100,7 @@ func (d *DB) checkpoint(f *Frozen) error {
 func (d *DB) writeStates(f *Frozen, garbage int64) error {
 	w := stateWriter{d: d, batch: d.pebble.NewBatch()}
 	defer func() { _ = w.batch.Close() }()
-	listed := make([][]Item, len(d.global.all))
+	listed := make([]listParts, len(d.global.all))
 	for shard := range f.shards {
 		w.items = f.Collect(w.items[:0], uint32(shard))
 		for i := range w.items {
@@ -158,11 +158,15 @@ func (w *stateWriter) write(it *Item) error {
 	} else {
 		err = w.batch.Set(w.key, it.Value, nil)
 	}
-	if err != nil || w.batch.Len() < checkpointBatch {
+	if err != nil || !isFull(w.batch) {
 		return err
 	}
 	return w.flush()
 }
+
+// isFull reports whether a batch must be committed. Pebble reserves up to 200 bytes of a memtable for each record, and
+// allocates a new memtable for every batch that would take half of one [source: db.go, largeBatchThreshold].
+func isFull(batch *pebble.Batch) bool { return batch.Len()+200*int(batch.Count()) >= checkpointBatch }
 
 func (w *stateWriter) flush() error {
 	select {

@@ -135,19 +135,29 @@ func (m *globalIndexes) addTo(batch *pebble.Batch, position []byte) error {
 	return batch.Set(metaGlobal, value, nil)
 }
 
+// listParts has the items of one index, in a part for each shard. One growing slice would allocate five times their size.
+type listParts [][]Item
+
 // collect adds those of a shard's sorted items that belong to an index to that index's list. DB.writing must be held.
-func (m *globalIndexes) collect(lists [][]Item, items []Item, shard uint32) {
+func (m *globalIndexes) collect(lists []listParts, items []Item, shard uint32) {
 	for n, o := range m.all {
-		i, _ := slices.BinarySearchFunc(items, o.Prefix, func(it Item, key []byte) int { return bytes.Compare(it.Key, key) })
-		for ; i < len(items) && bytes.HasPrefix(items[i].Key, o.Prefix); i++ {
-			lists[n] = append(lists[n], Item{Key: items[i].Key, Deleted: items[i].Deleted, shard: shard})
+		from, _ := slices.BinarySearchFunc(items, o.Prefix, func(it Item, key []byte) int { return bytes.Compare(it.Key, key) })
+		to := from
+		for to < len(items) && bytes.HasPrefix(items[to].Key, o.Prefix) {
+			to++
 		}
+		part := slices.Clone(items[from:to])
+		for i := range part {
+			part[i].Value, part[i].shard = nil, shard
+		}
+		lists[n] = append(lists[n], part)
 	}
 }
 
 // writeListed writes the entries for the lists of collect, in the order of their keys.
-func (w *stateWriter) writeListed(lists [][]Item) error {
-	for _, items := range lists {
+func (w *stateWriter) writeListed(lists []listParts) error {
+	for _, parts := range lists {
+		items := slices.Concat(parts...)
 		sortItems(items)
 		for i := range items {
 			w.key = appendGlobalKey(w.key[:0], items[i].shard, items[i].Key)
