@@ -137,7 +137,7 @@ func (p *callPool) get() *call {
 		c.state.Store(slotWaiting)
 		return c
 	}
-	return &call{pool: p, wake: make(chan struct{}, 1), sample: sample{random: rand.Uint64()}}
+	return &call{pool: p, wake: make(chan struct{}, 1), random: rand.Uint64()}
 }
 
 // event returns a call that runs an event in the activation a, or in any activation if a is nil. For the

@@ -31,7 +31,7 @@ type lanedStore struct {
 }
 
 func newLanedStore() *lanedStore {
-	l := &lanedStore{Witness: faultstore.Witness{Store: faultstore.Durable(64)}, back: make(chan struct{})}
+	l := &lanedStore{Store: faultstore.Durable(64), back: make(chan struct{})}
 	l.OnCommit(l.commit)
 	l.OnRaise(l.raise)
 	return l

@@ -381,10 +381,10 @@ func (r *residents) want(g *grain, guards, mail bool) {
 	}
 	l := r.nextLoad()
 	r.load.requested++
-	l.wanted = append(l.wanted, wanted{loadRequest: loadRequest{
+	l.wanted = append(l.wanted, wanted{
 		grain: g, lacksState: g.is(loading), guards: guards, inbox: mail,
 		mayHavePendingPurge: g.kind.detaches && r.shard.rt.Repeats.Possible(),
-	}})
+	})
 }
 
 // wantResult queues the read of a kept result.

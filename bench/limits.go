@@ -35,7 +35,7 @@ func (l Limits) exceeded(r *Result) (all []string) {
 	}
 	parts := r.Calls
 	if len(parts) == 0 {
-		parts = []CallResult{{Call: Call{Method: r.Workload}, Ops: r.Ops, Errors: r.Errors, Unknown: r.Unknown, LatencyUS: r.LatencyUS}}
+		parts = []CallResult{{Method: r.Workload, Ops: r.Ops, Errors: r.Errors, Unknown: r.Unknown, LatencyUS: r.LatencyUS}}
 	}
 	for _, c := range parts {
 		if c.Ops == 0 {

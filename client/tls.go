@@ -90,8 +90,10 @@ func (g grpcCredentials) ClientHandshake(ctx context.Context, authority string, 
 		g.client.dials.note(err)
 		return nil, nil, err
 	}
-	info := credentials.TLSInfo{State: secured.ConnectionState()}
-	info.SecurityLevel = credentials.PrivacyAndIntegrity
+	info := credentials.TLSInfo{
+		State:         secured.ConnectionState(),
+		SecurityLevel: credentials.PrivacyAndIntegrity,
+	}
 	return &grpcConn{Conn: secured, dials: &g.client.dials}, info, nil
 }
 

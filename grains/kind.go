@@ -154,7 +154,7 @@ func OnRead[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, t *View, in Q
 //
 // Audience: generated code.
 func Upgrade[Old, S any](from int, convert func(old *Old, state *S) error) Part[S] {
-	u := &stateUpgrade{upgrade: upgrade{from: from}, of: stateTypeOf[Old]()}
+	u := &stateUpgrade{from: from, of: stateTypeOf[Old]()}
 	u.convert = func(old, room unsafe.Pointer, _ *coder) (unsafe.Pointer, error) {
 		return room, convert((*Old)(old), (*S)(room))
 	}
@@ -165,7 +165,7 @@ func Upgrade[Old, S any](from int, convert func(old *Old, state *S) error) Part[
 // migrate" has rewritten their states. It keeps the kind's version from falling back. A node refuses to
 // start with a new Retire while the store has such a state.
 func Retire[S any](version int) Part[S] {
-	return Part[S]{part: part{upgrade: &stateUpgrade{upgrade: upgrade{from: version, retires: true}}, site: caller()}}
+	return Part[S]{part: part{upgrade: &stateUpgrade{from: version, retires: true}, site: caller()}}
 }
 
 // stateUpgrade is an upgrade whose old type has yet to be described; see newStateForm.

@@ -335,7 +335,7 @@ func TestFieldsThatJSONLoses(t *testing.T) {
 	b.wantJSON(`{"Name":"ann"}`)
 	_, err := offer.Call(t.Context(), b, "k", deal{Buyer: Buyer{ID: "b"}})
 	wantFailure(t, err, failure.InvalidField, "would lose in Buyer.ID")
-	_, err = offer.Call(t.Context(), b, "k", deal{Buyer: Buyer{Name: "ann"}})
+	_, err = offer.Call(t.Context(), b, "k", deal{Name: "ann"})
 	wantFailure(t, err, failure.HandlerFailed, "would lose in Seats")
 
 	shows := newBox[show](t, newStore())

@@ -36,7 +36,7 @@ type storagePlace struct {
 // places lists the places of the kind, in the order of a shape.
 func (m *machine) places() (all []storagePlace) {
 	add := func(at shape.Place, name string, v *versions) {
-		all = append(all, storagePlace{Value: shape.Value{Place: at, Name: name, Retired: v.retired}, versions: v})
+		all = append(all, storagePlace{Place: at, Name: name, Retired: v.retired, versions: v})
 	}
 	add(shape.State, "", &m.states)
 	for _, c := range m.collections {

@@ -295,7 +295,7 @@ func TestInterruptedTask(t *testing.T) {
 		e.wantResults("out")
 	})
 	bubble.Subtest(t, "by twelve moves", func(t *testing.T) {
-		e := &errands{store: durableStore(), stepper: stepper{steps: steps{"start": starts("in", grains.Attempts(1))}}}
+		e := &errands{store: durableStore(), steps: steps{"start": starts("in", grains.Attempts(1))}}
 		engines, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{e.kind(grains.OnTask(errand, e.attempt, e.receive))})
 		if err != nil {
 			t.Fatal(err)
@@ -551,7 +551,7 @@ func TestTaskWaitsForItsProgram(t *testing.T) {
 func TestTaskOnMemoryStore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		e := &errands{stepper: stepper{steps: steps{"start": starts("in")}}}
+		e := &errands{steps: steps{"start": starts("in")}}
 		e.rig = newRigWith(t, actors.Config{Store: newStore(), TaskLimit: 1}, e.kind(grains.OnTask(errand, e.attempt, e.receive)))
 		e.run("k", "start", "start")
 		e.wantAttempt(1).returns("first", nil)

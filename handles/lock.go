@@ -129,10 +129,12 @@ func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (cla
 	if err := l.to.Invoke(ctx, &k.op); err != nil {
 		return claimedGrant{}, err
 	}
-	g := claimedGrant{claim: k.reply.GetClaim()}
-	g.LockGrant = LockGrant{
-		Held: k.reply.GetHeld(), Token: k.reply.GetToken(), Owner: o.Owner,
-		TTL: k.reply.GetTtl().AsDuration(), Waiters: int(k.reply.GetWaiters()),
+	g := claimedGrant{
+		claim: k.reply.GetClaim(),
+		LockGrant: LockGrant{
+			Held: k.reply.GetHeld(), Token: k.reply.GetToken(), Owner: o.Owner,
+			TTL: k.reply.GetTtl().AsDuration(), Waiters: int(k.reply.GetWaiters()),
+		},
 	}
 	lockAcquires.put(k)
 	return g, nil

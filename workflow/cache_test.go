@@ -6,6 +6,7 @@ import (
 	"hash/crc32"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -67,7 +68,7 @@ func (v *variant) interpret(w *workflow.Run, prefix string, seed uint64, depth i
 	see := func(what ...any) {
 		seen = fmt.Sprint(crc32.ChecksumIEEE(fmt.Append([]byte(seen), what, w.Now().UnixMilli())))
 	}
-	futures = futures[:len(futures):len(futures)]
+	futures = slices.Clip(futures)
 	pick := func() started { return futures[r.IntN(len(futures))] }
 	for i := range 2 + r.IntN(24>>(2*depth)+2) {
 		scope, name, inner := w.Scope(i), fmt.Sprint(prefix, i, ":"), r.Uint64()

@@ -108,7 +108,7 @@ func (w *Run) begin(name string, want signature, prepare func(*launchSpec)) *ope
 	switch {
 	case !recorded && x.operations > maxOperations:
 		// The run is canceled, and has no room for a record. In every evaluation, this operation has ended first.
-		return &operation{record: record{Type: want.opType, End: -1, Fault: faultOf(Canceled)}, path: path}
+		return &operation{Type: want.opType, End: -1, Fault: faultOf(Canceled), path: path}
 	case recorded && r.Type != want.opType:
 		x.block("%s was recorded as a %s, but is now a %s", path, r.Type, want.opType)
 	case !recorded || r.Unsent:

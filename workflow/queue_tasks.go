@@ -56,7 +56,7 @@ var errHeld = errors.New("the node has held the attempt back")
 
 func skipped(t *grains.TaskTurn, why error) jobEnding {
 	t.MarkSkipped()
-	return jobEnding{ending: ending{Fault: faultOf(why)}, Skipped: true, Held: errors.Is(why, errHeld), Resumed: t.Attempt() > 1}
+	return jobEnding{Fault: faultOf(why), Skipped: true, Held: errors.Is(why, errHeld), Resumed: t.Attempt() > 1}
 }
 
 func (q *queueTurn) tasksAreFull(running int) bool {

@@ -289,7 +289,7 @@ func TestHandsInTheData(t *testing.T) {
 
 	// A failing health check that applies to the whole machine must not make a member fail.
 	if err := server.api.Agent().CheckRegister(&api.AgentCheckRegistration{
-		Name: "disk", AgentServiceCheck: api.AgentServiceCheck{TTL: "1h", Status: api.HealthCritical},
+		Name: "disk", TTL: "1h", Status: api.HealthCritical,
 	}); err != nil {
 		t.Fatal(err)
 	}

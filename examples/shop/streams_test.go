@@ -38,7 +38,7 @@ func TestARevokedSessionGetsNoUpdates(t *testing.T) {
 			revoke(alice)
 			w.Settle()
 			logIn(t, w, "alice@example.com")
-			must(t, CustomerAt(w, alice.key).Pay(t.Context(), Order{Purchase: Purchase{Wallet: 1}, ID: "o1"}))
+			must(t, CustomerAt(w, alice.key).Pay(t.Context(), Order{Wallet: 1, ID: "o1"}))
 			events, err := io.ReadAll(open.Body)
 			if err != nil || open.StatusCode != http.StatusOK || strings.Contains(string(events), `"Cents":4999`) {
 				t.Errorf("the old session got %q, %v", events, err)

@@ -306,7 +306,7 @@ func TestInterceptorsSeeTheCall(t *testing.T) {
 		t.Errorf("got %q, %v", got, err)
 	}
 	_, _ = grains.Read[string, string]("OldWitness", "Look").Call(ctx, client, "a", "")
-	for range witnessLog.Follow(ctx, client, "b", 0) {
+	for range witnessLog.Follow(ctx, client, "b", 0) { //nolint:errcheck // only the interceptor's view matters
 		break
 	}
 	_, _ = handles.NewCounter(client, "c").Add(t.Context(), 1)

@@ -43,7 +43,7 @@ func TestSettleWaitsForQueryMethods(t *testing.T) {
 		annWatches, annLeaves := context.WithCancel(grains.WithUser(t.Context(), "ann"))
 		for _, ctx := range []context.Context{t.Context(), annWatches} {
 			go func() {
-				for range summary.Watch(ctx, w, "all", struct{}{}) {
+				for range summary.Watch(ctx, w, "all", struct{}{}) { //nolint:errcheck // it ends with its context
 				}
 			}()
 		}

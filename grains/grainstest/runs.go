@@ -49,7 +49,7 @@ type run struct {
 
 // newRun returns the witness for a run of a grain's method or task. The caller must call its method end.
 func (all *runs) newRun(name, grain string) *run {
-	return &run{workID: workID{grain: grain}, all: all, name: name, made: make(map[kind.Write]bool)}
+	return &run{grain: grain, all: all, name: name, made: make(map[kind.Write]bool)}
 }
 
 // Begin implements kind.Witness.

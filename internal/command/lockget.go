@@ -53,8 +53,8 @@ func (k *lockGetCommand) Run(ctx context.Context, a *app) error {
 			return err
 		}
 		info := lockInfo{
-			lockState: lockState{Key: k.Key, Held: reply.GetHeld(), Waiters: int(reply.GetWaiters())},
-			Permits:   reply.GetPermits(), Holds: reply.GetHolds(),
+			Key: k.Key, Held: reply.GetHeld(), Waiters: int(reply.GetWaiters()),
+			Permits: reply.GetPermits(), Holds: reply.GetHolds(),
 			Holders: holdersOf(reply.GetHolders()), Queue: make([]string, 0, len(reply.GetQueue())),
 		}
 		for _, w := range reply.GetQueue() {

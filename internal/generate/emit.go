@@ -18,7 +18,7 @@ type emitter struct {
 }
 
 func emit(s *source) ([]byte, error) {
-	e := &emitter{imports: imports{s: s, names: make(map[string]string)}}
+	e := &emitter{s: s, names: make(map[string]string)}
 	e.grains = e.use(grainsPath, "grains")
 	e.handles = e.use(handlesPath, "handles")
 	e.context = e.use("context", "context")

@@ -77,7 +77,7 @@ func (s *supervised) start(number int, dir string) {
 		l.dir, l.nextDir = cmp.Or(dir, s.TempDir()), s.TempDir()
 	}
 	l.link.KeepOpen()
-	s.shared = &database{Witness: faultstore.Witness{Store: l.link}}
+	s.shared = &database{Store: l.link}
 	s.kinds = []*grains.Kind{s.program(l)}
 	s.runtime = func(c *actors.Config) { c.CountsCrashes, c.CrashFiles = true, node.CrashFilesIn(l.dir) }
 	var err error

@@ -101,10 +101,10 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 		AccessFileRefused: n.access.FileRefused(), AccessRemaining: n.access.Remaining(),
 		PausedShards: n.runtime.PausedShards(), Runaways: n.runtime.Runaways(), OldestHold: n.runtime.OldestHold(), StuckPass: n.runtime.StuckPass(),
 		ClockLead: n.runtime.ClockLead(), Logged: n.problems.Current(),
+		Shards:      len(n.servedShards()),
+		HoldLoad:    n.runtime.HoldLoad(),
+		Containment: n.runtime.Containment(),
 	}
-	facts.Shards = len(n.servedShards())
-	facts.HoldLoad = n.runtime.HoldLoad()
-	facts.Containment = n.runtime.Containment()
 	facts.Backlogs, facts.TaskBacklogs = n.runtime.Backlogs(health.NamedBacklogs)
 	if m := n.clientMemory; m != nil {
 		facts.ClientBytes, facts.ClientLimit = m.Used(), m.Limit()

@@ -22,7 +22,7 @@ func TestCannotReloadShards(t *testing.T) {
 		well := w.openInOrder(1)[0]
 		link := faultstore.Wrap(db.Store)
 		link.KeepOpen()
-		w.shared = &database{Witness: faultstore.Witness{Store: link}}
+		w.shared = &database{Store: link}
 		sick := w.openInOrder(2)[0]
 		w.wantCount(well, 1)
 

@@ -56,12 +56,12 @@ func (w *members) dialClient(target string, o client.Options) *client.Client {
 func (w *members) watchBoth(c *client.Client, key string) func() [2]int64 {
 	var tally, counter atomic.Int64
 	go func() {
-		for n := range total.Watch(w.Context(), c, key, struct{}{}) {
+		for n := range total.Watch(w.Context(), c, key, struct{}{}) { //nolint:errcheck // a failed watch shows as a wrong value
 			tally.Store(int64(n))
 		}
 	}()
 	go func() {
-		for e := range c.Counter(key).Watch(w.Context()) {
+		for e := range c.Counter(key).Watch(w.Context()) { //nolint:errcheck // likewise
 			counter.Store(e.Value)
 		}
 	}()

@@ -107,7 +107,8 @@ func (*waitingRoom) EndWaits()      {}
 func (w *waitingRoom) Invoke(context.Context, *handles.Operation) error { return w.Ready() }
 func (w *waitingRoom) Watch(context.Context, *handles.Watch) error      { return w.Ready() }
 
-func (w *waitingRoom) OpenSession(_ uint32, done func(string, uint64, error))    { done("", 0, w.Ready()) }
+func (w *waitingRoom) OpenSession(_ uint32, done func(string, uint64, error)) { done("", 0, w.Ready()) }
+
 func (w *waitingRoom) CloseSession(_ uint32, _ string, done func(uint64, error)) { done(0, w.Ready()) }
 
 func (w *waitingRoom) Submit(_ *handles.Operation, _ time.Time, done op.Completer) {

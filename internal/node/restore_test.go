@@ -39,7 +39,7 @@ type database struct {
 func newDatabase() *database {
 	store := faultstore.WrapAs(memory.NewIn([16]byte{1}, 4), true)
 	store.KeepOpen()
-	return &database{Witness: faultstore.Witness{Store: store}}
+	return &database{Store: store}
 }
 
 // restoredDatabase returns a copy that was restored just now. The origin of a loaded dump is 0.

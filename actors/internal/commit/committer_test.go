@@ -134,8 +134,8 @@ func testEveryWriteOnceAndInOrder(t *testing.T) {
 				return random.IntN(n)
 			}
 			store := lanedStore{
-				Witness: faultstore.Witness{Store: faultstore.WrapAs(faultstore.Durable(1), seed%2 == 0)},
-				lane:    func(shard uint32) int { return (int(shard) + int(moves.Add(1)/50)) % 2 },
+				Store: faultstore.WrapAs(faultstore.Durable(1), seed%2 == 0),
+				lane:  func(shard uint32) int { return (int(shard) + int(moves.Add(1)/50)) % 2 },
 			}
 			store.OnCommit(func(call faultstore.Commit) []storage.Verdict {
 				pass(time.Duration(draw(3)) * time.Millisecond)

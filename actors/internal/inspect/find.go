@@ -80,7 +80,7 @@ func (ins *Inspector) query(
 		end = time.Now().Add(time.Until(deadline) / 2)
 	}
 	reading := query.Reading{
-		Subject: query.Subject{Kind: k.Name(), Indexed: index != ""},
+		Kind: k.Name(), Indexed: index != "",
 		CatchUp: func(ctx context.Context) (context.Context, error) { return ins.prepareToShow(ctx, k.Name(), "") },
 		Read:    read,
 	}

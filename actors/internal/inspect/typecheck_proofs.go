@@ -7,7 +7,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/proof"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/shape"
 	"github.com/quern-io/quern/storage"
 )
@@ -104,7 +103,7 @@ func (ins *Inspector) inboxesWith(ctx context.Context, name string, matches func
 // valuesOf returns the values that valueReader.readMessage can find in a class of messages, without their records.
 func valuesOf(class proof.Class) []*storedValue {
 	in := func(place shape.Place, version uint32) *storedValue {
-		return &storedValue{Stored: kind.Stored{Place: place, Name: class.Handler}, version: version}
+		return &storedValue{Place: place, Name: class.Handler, version: version}
 	}
 	switch {
 	case class.Reply == 0:

@@ -198,7 +198,7 @@ func (c *typeCheck) fillSamples(ctx context.Context, name string, samples []*val
 	}
 	search := valueSearch{kind: name, perShard: max(1, sampledRecords/int(c.from.shards))}
 	search.wantsEntries = func(collection string) bool {
-		return wanting(&storedValue{Stored: kind.Stored{Place: shape.Collection, Name: collection}}) != nil
+		return wanting(&storedValue{Place: shape.Collection, Name: collection}) != nil
 	}
 	search.found = func(v *storedValue) bool {
 		if s := wanting(v); s != nil && v.Record != nil {

@@ -213,20 +213,20 @@ func (rd *valueReader) readOutgoing(ctx context.Context, shard uint32, stored st
 }
 
 func (rd *valueReader) yieldReply(version uint32) {
-	rd.yield(storedValue{Stored: kind.Stored{Place: shape.Reply}, version: version})
+	rd.yield(storedValue{Place: shape.Reply, version: version})
 }
 
 // yieldTagged yields a request, or the reply of a task.
 func (rd *valueReader) yieldTagged(place shape.Place, name, grain string, value []byte) {
 	version, _ := kind.CutVersion(value)
-	rd.yield(storedValue{Stored: kind.Stored{Place: place, Name: name, Record: value}, grain: grain, version: version})
+	rd.yield(storedValue{Place: place, Name: name, Record: value, grain: grain, version: version})
 }
 
 // yieldEntry yields an entry, unless it belongs to the records of subscriptions.
 func (rd *valueReader) yieldEntry(collection, grain string, key, value []byte) {
 	if !strings.Contains(collection, ".") {
 		e, _ := kind.ParseEntry(value)
-		rd.yield(storedValue{Stored: kind.Stored{Place: shape.Collection, Name: collection, Key: key, Record: value}, grain: grain, version: e.Version})
+		rd.yield(storedValue{Place: shape.Collection, Name: collection, Key: key, Record: value, grain: grain, version: e.Version})
 	}
 }
 
@@ -238,7 +238,7 @@ func (rd *valueReader) readState(grain string, value []byte) {
 		state, _ = kind.CutMark(state)
 		version := stateVersion(state)
 		if len(state) > 0 && (first == 0 || version != first) {
-			rd.yield(storedValue{Stored: kind.Stored{Place: shape.State, Record: state}, grain: grain, version: version})
+			rd.yield(storedValue{Place: shape.State, Record: state, grain: grain, version: version})
 		}
 		first = version
 	}
@@ -369,10 +369,10 @@ func (rd *valueReader) readMessage(msg *storev1.MessageRecord) {
 	case msg.GetMethod() == fanout.MethodEntry:
 		entry := record.FeedHeader(msg)
 		if rd.is(msg.GetFromKind()) {
-			rd.yield(storedValue{Stored: kind.Stored{Place: shape.Collection, Name: entry.GetFeed()}, version: entry.GetVersion(), fed: true})
+			rd.yield(storedValue{Place: shape.Collection, Name: entry.GetFeed(), version: entry.GetVersion(), fed: true})
 		}
 		if rd.is(msg.GetKind()) {
-			rd.yield(storedValue{Stored: kind.Stored{Place: shape.Request, Name: entry.GetMethod()}, version: entry.GetVersion(), fed: true})
+			rd.yield(storedValue{Place: shape.Request, Name: entry.GetMethod(), version: entry.GetVersion(), fed: true})
 		}
 	case hasNoValue(msg.GetMethod()) || !rd.is(msg.GetKind()):
 		return

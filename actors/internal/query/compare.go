@@ -157,7 +157,7 @@ func (s *Scanner) compareEntries(ctx context.Context, shard uint32, k Kind, in *
 	}
 	imported := make([]record.Head, len(in.GetCollections()))
 	for i, c := range in.GetCollections() {
-		imported[i] = record.Head{Collection: kind.Collection{Name: c.GetName(), KeyType: kind.KeyType(c.GetKeyType())}, Len: c.GetLen(), Last: c.GetLast()}
+		imported[i] = record.Head{Name: c.GetName(), KeyType: kind.KeyType(c.GetKeyType()), Len: c.GetLen(), Last: c.GetLast()}
 		counts := kind.Tallied{Len: c.GetLen(), Last: c.GetLast(), Needed: c.GetNeeded(), Trimmed: c.GetTrimmed()}
 		if counts.IsFilled() {
 			in.Filled = append(in.Filled, c.GetName())

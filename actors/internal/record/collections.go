@@ -125,7 +125,7 @@ func DecodeHeads(b []byte) (heads []Head, err error) {
 			return nil, errHeads
 		}
 		h := Head{
-			Collection: kind.Collection{Name: string(name), KeyType: kind.KeyType(keyType)},
+			Name: string(name), KeyType: kind.KeyType(keyType),
 			Generation: binary.BigEndian.Uint64(b), Len: binary.BigEndian.Uint64(b[8:]),
 			Last: binary.BigEndian.Uint64(b[16:]), Version: binary.BigEndian.Uint64(b[24:]),
 		}

@@ -12,7 +12,7 @@ import (
 )
 
 var (
-	feedHead = record.Head{Collection: kind.Collection{Name: "f"}, Generation: 1, Len: 2, Last: 3, Version: 4}
+	feedHead = record.Head{Name: "f", Generation: 1, Len: 2, Last: 3, Version: 4}
 	// storedFeedHead is the stored form of feedHead, which must not change.
 	storedFeedHead = "\x01\x01f\x00" + number(1) + number(2) + number(3) + number(4)
 )

@@ -1,6 +1,7 @@
 package txn
 
 import (
+	"slices"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -23,7 +24,7 @@ var transfer = encodedCalls(
 
 func FuzzDecode(f *testing.F) {
 	f.Add(encodedCalls(&quernv1.TransactionCall{Kind: "K", Json: "1", Strict: true, Guard: &quernv1.Guard{Lock: "l", Token: 1}}))
-	f.Add(append(transfer[:len(transfer):len(transfer)], transfer...))
+	f.Add(append(slices.Clip(transfer), transfer...))
 	for i := range transfer {
 		f.Add(transfer[:i+1])
 		for _, b := range []byte{0, 0x0a, 0xff} {

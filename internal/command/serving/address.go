@@ -15,11 +15,10 @@ func bracketIPv6(addr string) string {
 	if scheme, rest, ok := strings.Cut(addr, "://"); ok {
 		return scheme + "://" + bracketIPv6(rest)
 	}
-	colon := strings.LastIndexByte(addr, ':')
-	if colon < 0 {
+	host, port, ok := strings.CutLast(addr, ":")
+	if !ok {
 		return addr
 	}
-	host, port := addr[:colon], addr[colon+1:]
 	if _, err := netip.ParseAddr(host); err != nil {
 		return addr
 	}

@@ -63,7 +63,7 @@ func TestFollowerEndsOnlyIfTheOriginalStaysReadOnly(t *testing.T) {
 
 func TestFollowRefusesALogThatEndsReadOnly(t *testing.T) {
 	t.Parallel()
-	r := restorer{RestoreOptions: RestoreOptions{Follow: func(time.Time, time.Duration) {}}}
+	r := restorer{Follow: func(time.Time, time.Duration) {}}
 	for readOnly, want := range []error{nil, nil, ErrConfig} {
 		store := memory.NewIn([16]byte{1}, 2)
 		setReadOnly(t, store, uint32(readOnly))

@@ -82,7 +82,7 @@ func (s *stage) running(name string) (self Node, others []Node) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, of := range slices.Sorted(maps.Keys(s.probers)) {
-		n := Node{Member: cluster.Member{Name: of, Incarnation: cluster.Incarnation{of[0]}}, Owns: !strings.Contains(s.withoutShards, of)}
+		n := Node{Name: of, Incarnation: cluster.Incarnation{of[0]}, Owns: !strings.Contains(s.withoutShards, of)}
 		if s.aside[of] {
 			n.State, n.Owns = cluster.Joining, false
 		}
@@ -220,7 +220,7 @@ func TestMajorityReturns(t *testing.T) {
 	t.Parallel()
 	var nodes []Node
 	for _, name := range []string{"a", "b", "c"} {
-		nodes = append(nodes, Node{Member: cluster.Member{Name: name, State: cluster.Joining}})
+		nodes = append(nodes, Node{Name: name, State: cluster.Joining})
 	}
 	for i, self := range nodes {
 		if spared := canBeSpared(self, slices.Concat(nodes[:i], nodes[i+1:])); spared != (self.Name == "c") {
@@ -233,7 +233,7 @@ func TestMajorityReturns(t *testing.T) {
 func TestNoNodeSuspectsAMajority(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &stage{scene: scene{nodes: 3, delays: delays{"a*": never, "*a": never}, withoutConsul: "bc"}}
+		s := &stage{nodes: 3, delays: delays{"a*": never, "*a": never}, withoutConsul: "bc"}
 		s.play(t.Context())
 		for name, want := range map[string]int{"a": 0, "b": 1, "c": 1} {
 			if got := s.probers[name].Suspects(); len(got) != want {

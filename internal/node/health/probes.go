@@ -263,7 +263,7 @@ func (p *Prober) probe(ctx context.Context, peers []*peer) {
 func (p *Prober) probeDatabase(ctx context.Context, roundEnd <-chan struct{}) error {
 	if p.databaseResult != nil {
 		select {
-		case <-p.databaseResult:
+		case <-p.databaseResult: //nolint:errcheck // that result is out of date
 		case <-roundEnd:
 			return context.DeadlineExceeded
 		}

@@ -61,7 +61,7 @@ type peer struct {
 
 // replicaID identifies a replica. It is encoded in hex, because many JSON tools round numbers
 // above 2^53.
-type replicaID uint64 //nolint:recvcheck // package encoding requires both receiver types
+type replicaID uint64
 
 // MarshalText implements encoding.TextMarshaler.
 func (id replicaID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }

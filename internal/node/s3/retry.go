@@ -98,7 +98,7 @@ func (l *link) hedge(r *http.Request, body []byte) (*http.Response, error) {
 	results := make(chan result, 1+hedges)
 	var cancels []context.CancelFunc
 	start := func() {
-		ctx, cancel := context.WithCancel(r.Context()) //nolint:gosec // called below, or when the body is closed
+		ctx, cancel := context.WithCancel(r.Context())
 		index := len(cancels)
 		cancels = append(cancels, cancel)
 		go func() {

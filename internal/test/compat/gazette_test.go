@@ -21,7 +21,7 @@ const publisher = "times"
 // recordedGazette returns the contents of the publisher at the end of a recording.
 func recordedGazette() gazette.Contents {
 	return gazette.Contents{
-		Gazette: gazette.Gazette{Results: []string{"done at once"}},
+		Results: []string{"done at once"},
 		Prices:  []string{"{-44 ides} 4", "{2030 née} 3"},
 		Issues:  []string{"3c", "4d"},
 	}
@@ -41,7 +41,7 @@ func compareGazette(t *testing.T, c *client.Client, key string, want gazette.Con
 // compareEntries returns an error unless a subscriber has received exactly the given entries.
 func compareEntries(t *testing.T, c *client.Client, key string, want ...string) error {
 	t.Helper()
-	return compareGazette(t, c, key, gazette.Contents{Gazette: gazette.Gazette{Entries: want}})
+	return compareGazette(t, c, key, gazette.Contents{Entries: want})
 }
 
 func gazetteMessages(t *testing.T, c *client.Client, key string) (all []message) {

@@ -372,8 +372,11 @@ func TestBadFollowers(t *testing.T) {
 		}
 		r.Deploy(orders(cities).TrackChanges())
 		r.set("a", order{City: "Oslo"})
-		for m := range byCity.Find(t.Context(), r, "Oslo") {
-			_, err := r.changes(string(m.Cursor), 0)
+		for m, err := range byCity.Find(t.Context(), r, "Oslo") {
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, err = r.changes(string(m.Cursor), 0)
 			wantError(t, err, failure.InvalidCursor, "another kind, index")
 		}
 		_, err := r.changes("0", 0)

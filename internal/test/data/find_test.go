@@ -349,7 +349,10 @@ func TestBadQueries(t *testing.T) {
 		other.Deploy(orders(cities))
 		other.set("a", order{City: "Oslo"})
 		cursorOf := func(r *rig) (cursor string) {
-			for m := range byCity.Find(t.Context(), r, "Oslo") {
+			for m, err := range byCity.Find(t.Context(), r, "Oslo") {
+				if err != nil {
+					t.Fatal(err)
+				}
 				cursor = string(m.Cursor)
 			}
 			return cursor

@@ -143,7 +143,7 @@ func (k *kubelet) newPod(name string, spec podSpec) *pod {
 		addr, err := netlink.ParseAddr(p.ip + "/64")
 		must(k.t, err)
 		addr.Flags = unix.IFA_F_NODAD
-		link := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: clusterproc.Peers.String()}}
+		link := &netlink.Device{Name: clusterproc.Peers.String()}
 		k.network.Run(p.side, func() { err = netlink.AddrAdd(link, addr) })
 		must(k.t, err)
 	}

@@ -64,7 +64,7 @@ func TestCases(t *testing.T) {
 	}
 	for name, commands := range cases {
 		t.Run(name, func(t *testing.T) {
-			p := &program{setup: setup{nodes: 1, shards: 4}, commands: commands}
+			p := &program{nodes: 1, shards: 4, commands: commands}
 			if _, err := run(t, p, silent); err != nil {
 				t.Errorf("%v\n\n%v", p, err)
 			}
@@ -75,7 +75,7 @@ func TestCases(t *testing.T) {
 // TestAnEntryWaitsForANewerNode ends a hold on an upgraded node, while the subscriber's node is still the old one.
 func TestAnEntryWaitsForANewerNode(t *testing.T) {
 	publish := stepOn("d", spec.Write, spec.Action{Op: spec.Subscribe, To: "c"}, spec.Action{Op: spec.Append, Value: 1})
-	p := &program{setup: setup{nodes: 3, shards: 4}, commands: []*command{
+	p := &program{nodes: 3, shards: 4, commands: []*command{
 		{verb: hold, calls: []*spec.Call{transactionOf("b", publish)}, gate: delayVerdict, during: []*command{{verb: upgrade}}},
 		{verb: wait, hours: 1},
 	}}
@@ -91,7 +91,7 @@ func TestAPurgeOvertakesARefusal(t *testing.T) {
 		stepOn("b", spec.Read, spec.Action{Op: spec.Refuse}))
 	refused.IdempotencyKey = "k"
 	purge := callOf(stepOn("b", spec.Write, spec.Action{Op: spec.Purge}))
-	p := &program{setup: setup{nodes: 1, shards: 2}, commands: []*command{
+	p := &program{nodes: 1, shards: 2, commands: []*command{
 		{verb: export},
 		{verb: send, calls: []*spec.Call{purge, refused}},
 		{verb: erase, key: "b"},
@@ -133,7 +133,7 @@ func starts(actions ...spec.Action) spec.Action {
 
 // TestAPeriodReachesAHeldEntry declares the period while the feed's only entry is in a hold.
 func TestAPeriodReachesAHeldEntry(t *testing.T) {
-	p := &program{setup: setup{nodes: 1, shards: 4, periods: [2]int{0, 1}}, commands: []*command{
+	p := &program{nodes: 1, shards: 4, periods: [2]int{0, 1}, commands: []*command{
 		{
 			verb:   hold,
 			calls:  []*spec.Call{transactionOf("c", stepOn("b", spec.Write, spec.Action{Op: spec.Append, Value: 5}))},
@@ -149,7 +149,7 @@ func TestAPeriodReachesAHeldEntry(t *testing.T) {
 
 // TestExpiryFollowsAPanic lets a turn without a handler miss an entry, right after a handler of its shard has panicked.
 func TestExpiryFollowsAPanic(t *testing.T) {
-	p := &program{setup: setup{nodes: 1, shards: 1, cramped: true, periods: [2]int{2, 2}}, commands: []*command{
+	p := &program{nodes: 1, shards: 1, cramped: true, periods: [2]int{2, 2}, commands: []*command{
 		sendTo("c", spec.Write, spec.Action{Op: spec.Append, Value: 5}),
 		{
 			verb:   hold,
@@ -165,7 +165,7 @@ func TestExpiryFollowsAPanic(t *testing.T) {
 
 // TestWatchersSeeALateCommit lets the commits of crashed nodes arrive without notices.
 func TestWatchersSeeALateCommit(t *testing.T) {
-	p := &program{setup: setup{nodes: 3, shards: 4, watched: true}}
+	p := &program{nodes: 3, shards: 4, watched: true}
 	for _, key := range keys {
 		c := sendTo(key, spec.Write, spec.Action{Op: spec.Add, N: 1})
 		c.mishap = mishap{harm: lateCommit, at: 1}

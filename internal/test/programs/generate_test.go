@@ -112,7 +112,7 @@ var (
 
 func generate(seed uint64) *program {
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0)), works: make(map[string][]work)}
-	p := &program{setup: setup{nodes: 1, shards: oneOf[uint32](g, 1, 2, 4, 4), cramped: g.oneIn(4), lanes: g.oneIn(2)}}
+	p := &program{nodes: 1, shards: oneOf[uint32](g, 1, 2, 4, 4), cramped: g.oneIn(4), lanes: g.oneIn(2)}
 	if g.oneIn(6) {
 		p.nodes = 3
 		p.shards = 4

@@ -80,7 +80,7 @@ func (r *runner) openEmbedded(like storage.Info) (storage.Store, error) {
 
 func TestAStaleRowIsNoticed(t *testing.T) {
 	for _, keeps := range []bool{false, true} {
-		p := &program{setup: setup{nodes: 1, shards: 4, checkpoints: true, keepsRows: keeps}}
+		p := &program{nodes: 1, shards: 4, checkpoints: true, keepsRows: keeps}
 		for range 2 {
 			p.commands = append(p.commands, sendTo(keys[0], spec.Write, spec.Action{Op: spec.Add, N: 1}))
 		}
@@ -92,7 +92,7 @@ func TestAStaleRowIsNoticed(t *testing.T) {
 
 func TestAMissingEntryIsNoticed(t *testing.T) {
 	for _, loses := range []bool{false, true} {
-		p := &program{setup: setup{nodes: 1, shards: 4, watched: true, losesEntries: loses}}
+		p := &program{nodes: 1, shards: 4, watched: true, losesEntries: loses}
 		for _, key := range keys {
 			p.commands = append(p.commands, sendTo(key, spec.Write, spec.Action{Op: spec.Add, N: 1}))
 		}

@@ -18,7 +18,7 @@ type database struct {
 }
 
 func newDatabase(roundTrip, sync *delay) *database {
-	d := &database{Witness: faultstore.Witness{Store: faultstore.Durable(databaseShards)}, roundTrip: roundTrip}
+	d := &database{Store: faultstore.Durable(databaseShards), roundTrip: roundTrip}
 	d.OfferJoints(true)
 	d.OfferSnapshots(true)
 	d.KeepOpen()

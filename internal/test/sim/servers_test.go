@@ -158,7 +158,7 @@ var _ interface {
 
 // connect returns the store of a process.
 func (s *servers) connect(p *process) *serversClient {
-	c := &serversClient{Witness: faultstore.Witness{Store: faultstore.WrapAs(s.records, true)}, servers: s, process: p}
+	c := &serversClient{Store: faultstore.WrapAs(s.records, true), servers: s, process: p}
 	c.OnCommit(c.commit)
 	c.OnRaise(c.raise)
 	c.OnConfirm(c.confirm)

@@ -82,10 +82,11 @@ func TestStandalone(t *testing.T) {
 func drawStandalonePlan(seed uint64) plan {
 	const ms = time.Millisecond
 	d := newDice(seed, 0)
-	p := plan{seed: seed, variations: drawVariations(seed), settings: settings{
+	p := plan{
+		seed: seed, variations: drawVariations(seed),
 		nodes: 1, maxNodes: 1, shards: oneOf[uint32](d, 1, 4, 4), resident: 8,
 		latency: ms, syncTime: oneOf(d, ms, 5*ms), thinkTime: oneOf(d, 100*ms, 300*ms), accounts: 3, processors: oneOf(d, 1, 2),
-	}}
+	}
 	p.mail.Chain = runawayChain
 	p = p.withInboxes()
 	p.standalone = &standaloneSettings{connections: 1 + d.IntN(3), lastCut: d.oneIn(2) && !p.uses(memoryStore)}

@@ -32,10 +32,10 @@ func newReport() report {
 	const private, public = "xxxxxx", "yyyyyy"
 	failed := &workflow.Fault{Reason: "HANDLER_FAILED", Message: private}
 	return report{
-		Status:  workflow.Status[int64]{Problem: private, Fault: failed, Result: 1<<62 + 1},
+		Problem: private, Fault: failed, Result: 1<<62 + 1,
 		Steps:   []workflow.Record{{Fault: &workflow.Fault{Refusal: "NO", Message: public}}, {Fault: failed}},
 		Dead:    map[int]workflow.DeadJob[int]{1: {Fault: failed, Unreadable: private, Done: json.RawMessage(`"` + private + `"`)}},
-		Earlier: &report{Status: workflow.Status[int64]{Cancel: failed}},
+		Earlier: &report{Cancel: failed},
 	}
 }
 

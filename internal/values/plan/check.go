@@ -32,7 +32,7 @@ func tooMuch() error { return &Error{What: "far too much data"} }
 // nothing has changed. Check returns an [*Error] if the value cannot be encoded or would not
 // survive a round trip.
 func (s *Snapshot) Check(p unsafe.Pointer) (growth int, err error) {
-	c := checker{encoder: encoder{plan: s.plan, scratch: s}, saved: s}
+	c := checker{plan: s.plan, scratch: s, saved: s}
 	err = c.value(s.plan.root, p, s.root, 0)
 	return c.growth, err
 }
@@ -40,7 +40,7 @@ func (s *Snapshot) Check(p unsafe.Pointer) (growth int, err error) {
 // Check validates a whole value as [Snapshot.Check] does, and returns an upper bound on the size
 // of its encoding.
 func (p *Plan) Check(value unsafe.Pointer) (size int, err error) {
-	c := checker{encoder: encoder{plan: p}}
+	c := checker{plan: p}
 	err = c.value(p.root, value, nil, 0)
 	c.release()
 	return c.growth, err

@@ -76,7 +76,7 @@ func ignoredPart(f reflect.StructField, t tag) string {
 // obeysLaterRules is true if encoding/json obeys what a plan ignores.
 var obeysLaterRules = func() bool {
 	text, _ := json.Marshal(struct { // it can always be written
-		Inner struct{} `json:",embed"` //nolint:staticcheck // only later releases know the option
+		Inner struct{} `json:",embed"`
 	}{})
 	return string(text) == "{}"
 }()

@@ -272,7 +272,7 @@ func readKeyBack(m *node, p unsafe.Pointer) (_ reflect.Value, err error) {
 	}
 	defer m.key.recoverFrom("read back", &err)
 	back, key := reflect.New(reflect.MapOf(m.key.typ, reflect.TypeFor[int]())), reflect.New(m.key.typ)
-	r := reader{decoder: decoder{text: append(object, ":0}"...)}}
+	r := reader{text: append(object, ":0}"...)}
 	if err := r.entries(back.Elem()); err != nil {
 		return reflect.Value{}, m.key.cannotBe("read back", err)
 	}

@@ -50,7 +50,7 @@ func newReader(b []byte, options readOptions) (*reader, error) {
 	if !json.Valid(b) {
 		return nil, syntaxError(b)
 	}
-	return &reader{decoder: decoder{text: bytes.Clone(b)}, readOptions: options}, nil
+	return &reader{text: bytes.Clone(b), readOptions: options}, nil
 }
 
 // syntaxError says why b is not JSON.

@@ -15,14 +15,14 @@ const maxCopied = 128 << 20
 // Settle is like [Snapshot.Check], and also settles the parts that the value has gained since the snapshot. The value
 // must have shared no memory when it was saved. After an error, [Snapshot.Restore] undoes the changes.
 func (s *Snapshot) Settle(p unsafe.Pointer) (growth int, err error) {
-	c := checker{encoder: encoder{plan: s.plan, scratch: s}, saved: s, settles: true, copies: true}
+	c := checker{plan: s.plan, scratch: s, saved: s, settles: true, copies: true}
 	err = c.root(p, s.root)
 	return c.growth, err
 }
 
 // Settle is like [Plan.Check], and also settles a whole value that shares no memory, such as one that has been decoded.
 func (p *Plan) Settle(value unsafe.Pointer) (size int, err error) {
-	c := checker{encoder: encoder{plan: p}, settles: true}
+	c := checker{plan: p, settles: true}
 	err = c.root(value, nil)
 	c.release()
 	return c.growth, err
@@ -31,7 +31,7 @@ func (p *Plan) Settle(value unsafe.Pointer) (size int, err error) {
 // Own is like [Plan.Settle] for a value that may share memory. After an error, the value means the same, but only a
 // part of it is settled.
 func (p *Plan) Own(value unsafe.Pointer) error {
-	c := checker{encoder: encoder{plan: p}, settles: true, copies: true}
+	c := checker{plan: p, settles: true, copies: true}
 	err := c.root(value, nil)
 	c.release()
 	return err

@@ -179,7 +179,7 @@ func (h History) revivedIn(k *Kind, place *Value) (found []string) {
 	case now == nil:
 		return nil
 	case latest == nil && place.Place == Collection:
-		c := conflict{site: site{problem: revived, path: Root}}
+		c := conflict{problem: revived, path: Root}
 		return []string{c.describe(k, place)}
 	case latest == nil: // messages have waited for their method
 		return nil

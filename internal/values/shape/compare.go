@@ -12,7 +12,7 @@ import (
 func compare(old, now *Value) (found []conflict) {
 	if now == nil {
 		if old.Place == Collection || old.Place == Request || old.Place == Task {
-			return []conflict{{site: site{problem: removed, path: Root}}}
+			return []conflict{{problem: removed, path: Root}}
 		}
 		return nil // only its own method or task reads a reply
 	}

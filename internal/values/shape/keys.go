@@ -15,13 +15,13 @@ func cutKeyField(field string) (name, form string) {
 // Keys are stored by position, so a field may get another name, but not another position.
 func compareKeys(old, now *Value) []conflict {
 	if old.Key != now.Key {
-		return []conflict{{site: site{problem: rekeyed, path: Root}, was: old.Key, is: now.Key}}
+		return []conflict{{problem: rekeyed, path: Root, was: old.Key, is: now.Key}}
 	}
 	if len(old.KeyFields) != len(now.KeyFields) { // one of the shapes is an outline
 		return nil
 	}
 	differ := func(p problem) []conflict {
-		return []conflict{{site: site{problem: p, path: Root}, was: strings.Join(old.KeyFields, ", "), is: strings.Join(now.KeyFields, ", ")}}
+		return []conflict{{problem: p, path: Root, was: strings.Join(old.KeyFields, ", "), is: strings.Join(now.KeyFields, ", ")}}
 	}
 	var names []string
 	for _, field := range now.KeyFields {

@@ -35,7 +35,7 @@ func (n *sessionRefs) take(shard uint32, id string) *sessionRef {
 	defer n.mu.Unlock()
 	session := n.all[key]
 	if session == nil {
-		session = &sessionRef{Session: op.Session{ID: id}, shard: shard}
+		session = &sessionRef{ID: id, shard: shard}
 		if n.all == nil {
 			n.all = make(map[sessionKey]*sessionRef)
 		}

@@ -48,7 +48,7 @@ func TestHourOfSegments(t *testing.T) {
 		}
 		var commits, shown int64
 		log.Progress = func(done, total int64) { shown = 100 * done / total }
-		_, err = log.Follow(t.Context(), Stop{Point: Point{Chain: firstChain(testSource)}}, End(), func(Commit) error {
+		_, err = log.Follow(t.Context(), Stop{Chain: firstChain(testSource)}, End(), func(Commit) error {
 			commits++
 			return nil
 		})

@@ -218,7 +218,7 @@ func (l *Log) Survey(ctx context.Context, from Stop, marks []byte, found func(sh
 	rest := widest(l.from(from.Point))
 	ahead := &prefetcher{Place: l.place, coming: rest, wanted: func(s Segment) bool { return s.Marks > 0 }}
 	defer ahead.close()
-	v := surveyor{reader: reader{place: ahead}, reached: from.Point, marks: marks, found: found}
+	v := surveyor{place: ahead, reached: from.Point, marks: marks, found: found}
 	if IsChain(from.Chain) {
 		err := l.CheckWriters(ctx, from.Chain, End().Position)
 		_, forked := errors.AsType[*Fork](err)

@@ -35,8 +35,8 @@ type end struct {
 // namespace with the given file descriptor.
 func (i interfaces) pair(here, there end, namespace int) error {
 	return explain("veth "+here.name, i.LinkAdd(&netlink.Veth{
-		LinkAttrs: netlink.LinkAttrs{Name: here.name, HardwareAddr: here.mac, TxQLen: -1},
-		PeerName:  there.name, PeerHardwareAddr: there.mac, PeerNamespace: netlink.NsFd(namespace),
+		Name: here.name, HardwareAddr: here.mac, TxQLen: -1,
+		PeerName: there.name, PeerHardwareAddr: there.mac, PeerNamespace: netlink.NsFd(namespace),
 	}))
 }
 

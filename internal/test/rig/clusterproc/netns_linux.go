@@ -165,7 +165,7 @@ func (n *namespaces) macOf(side int, l Link, far bool) net.HardwareAddr {
 
 // base creates the bridge that connects the peers.
 func (n *namespaces) base(here interfaces) error {
-	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: n.bridgeName(), TxQLen: -1}}
+	bridge := &netlink.Bridge{Name: n.bridgeName(), TxQLen: -1}
 	if err := here.LinkAdd(bridge); err != nil {
 		return explain("bridge "+n.bridgeName(), err)
 	}
