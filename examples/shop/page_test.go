@@ -124,14 +124,18 @@ func (b shopper) hold(seats string) {
 	b.Helper()
 	for seat := range strings.FieldsSeq(seats) {
 		b.sees(seat, "free")
-		b.Use("Seat " + seat + ", free")
+		b.Use(seatLabel(seat, "free"))
 		b.sees(seat, "held for you")
 	}
 }
 
 func (b shopper) sees(seat, state string) {
 	b.Helper()
-	b.Shows(fmt.Sprintf("[aria-label='Seat %s, %s']", seat, state), ".")
+	b.Shows(fmt.Sprintf("[aria-label='%s']", seatLabel(seat, state)), ".")
+}
+
+func seatLabel(seat, state string) string {
+	return fmt.Sprintf("Seat %s %s, %s", seat[:1], seat[1:], state)
 }
 
 // check audits the page on each screen. If show is not nil, it runs first each time.
@@ -217,7 +221,7 @@ func TestPages(t *testing.T) {
 	bob.hold("B8 B9 E2")
 
 	alice.check("logged-out", func() {
-		alice.Use("Seat C5, free")
+		alice.Use("Seat C 5, free")
 		alice.Shows("#tip", "Log in to hold")
 	})
 	alice.submit("bob@example.com", "a wrong guess")
@@ -240,11 +244,11 @@ func TestPages(t *testing.T) {
 	alice.hold("C7 C8 C9")
 	alice.Use("Release C9")
 	bob.sees("C9", "free")
-	alice.Use("Seat C8, held for you")
+	alice.Use("Seat C 8, held for you")
 	alice.Shows("#basket", `(10:00|\d:\d\d) left.*2 seats × €30.00\s+€60.00.*wallet.*€50.00\s+€50.00.*card.*€10.00`)
 	check("holding", nil)
 	check("taken", func() {
-		alice.Use("Seat B9, on hold")
+		alice.Use("Seat B 9, on hold")
 		alice.Shows("#tip", "Someone else")
 	})
 
@@ -260,7 +264,7 @@ func TestPages(t *testing.T) {
 
 	alice.hold("F3 F4 F5 F6 F7 F8 F9 F10")
 	check("too-many", func() {
-		alice.Use("Seat E10, free")
+		alice.Use("Seat E 10, free")
 		alice.Shows("#tip", "at most 8")
 	})
 	alice.Use("Pay €240.00")

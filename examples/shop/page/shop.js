@@ -137,7 +137,7 @@ function drawSeats() {
     const state = stateOf(seat);
     const button = (buttons[seat] ??= addSeat(seat));
     button.className = `seat ${state}`;
-    button.ariaLabel = `Seat ${nameOf(seat)}, ${meanings[state]}`;
+    button.ariaLabel = `Seat ${nameOf(seat).replace(/\d/, " $&")}, ${meanings[state]}`; // voice control needs the number as a word
   });
 }
 
