@@ -100,7 +100,7 @@ function showDelivery({ Seq, Time, Value }) {
   $("deliveries").prepend(html("li", { value: Seq },
     html("span", {}, `${Value.Courier} → ${nameOf(Value.Customer)}`), html("small", {}, new Date(Time).toLocaleTimeString("en-GB"))));
   $("deliveries").children[6]?.remove();
-  if (Value.Customer === me) note(`${Value.Courier} has delivered your order.`);
+  if (Value.Customer === me && !unsettled) note(`${Value.Courier} has delivered your order.`); // a warning about another order stays
 }
 
 // list draws items only if they have changed, so that a button keeps its focus while couriers move.
