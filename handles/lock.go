@@ -130,11 +130,8 @@ func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (cla
 		return claimedGrant{}, err
 	}
 	g := claimedGrant{
-		claim: k.reply.GetClaim(),
-		LockGrant: LockGrant{
-			Held: k.reply.GetHeld(), Token: k.reply.GetToken(), Owner: o.Owner,
-			TTL: k.reply.GetTtl().AsDuration(), Waiters: int(k.reply.GetWaiters()),
-		},
+		Held: k.reply.GetHeld(), Token: k.reply.GetToken(), Owner: o.Owner,
+		TTL: k.reply.GetTtl().AsDuration(), Waiters: int(k.reply.GetWaiters()), claim: k.reply.GetClaim(),
 	}
 	lockAcquires.put(k)
 	return g, nil
