@@ -21,32 +21,19 @@ func Isolate(ctx context.Context, store any, read func(context.Context) error) e
 	return read(ctx)
 }
 
-type (
-	briefKey struct{}
-	finalKey struct{}
-)
+type briefKey struct{}
 
-// Brief returns a context for a call of Isolate that makes a few reads, one after another. A distant store may then take
-// the snapshot together with the first read, and release it together with the last; see [WithFinal]. If that goes wrong, the store calls
-// read again with a new snapshot. So read must show nothing before Isolate has returned, and must discard earlier results.
-func Brief(ctx context.Context) context.Context { return context.WithValue(ctx, briefKey{}, true) }
-
-// IsBrief reports whether ctx comes from [Brief].
-func IsBrief(ctx context.Context) bool { return ctx.Value(briefKey{}) != nil }
-
-// WithFinal returns a context that says whether a read is probably the last one of its snapshot. That matters only
-// within [Brief].
-func WithFinal(ctx context.Context, final bool) context.Context {
-	if IsFinal(ctx) == final {
-		return ctx
-	}
-	return context.WithValue(ctx, finalKey{}, final)
+// Brief returns a context for a call of Isolate that makes a few reads, one after another. A distant store may then take the
+// snapshot together with the first read. If the reads are small, it may also combine them with those of other calls. If either goes wrong,
+// the store calls read again with a new snapshot. So read must show nothing before Isolate has returned, and must discard earlier results.
+func Brief(ctx context.Context, small bool) context.Context {
+	return context.WithValue(ctx, briefKey{}, small)
 }
 
-// IsFinal returns the latest argument of [WithFinal], or false.
-func IsFinal(ctx context.Context) bool {
-	final, _ := ctx.Value(finalKey{}).(bool)
-	return final
+// IsBrief reports whether ctx comes from [Brief], and returns its argument.
+func IsBrief(ctx context.Context) (brief, small bool) {
+	small, brief = ctx.Value(briefKey{}).(bool)
+	return brief, small
 }
 
 // Pinner is an [Isolator] whose snapshots hold something scarce, such as a connection, and that can keep a moment

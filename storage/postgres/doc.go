@@ -90,8 +90,8 @@
 // query for all keys, one query for each page of a scan, and one query for the rows of the shards.
 // If the server cannot read a record, only the caller that asked for that record gets an error. A survey of
 // many shards is one query, in a round trip of its own. Within a snapshot, a range of all shards is one search in the
-// partial index states_by_key, if that exists; see keyindex.go. A page begins and ends its snapshot in the round trips of its
-// reads; see brief.go.
+// partial index states_by_key, if that exists; see keyindex.go. Small pages that wait at the same time share a snapshot
+// and its round trips; see brief.go.
 //
 // # Server checks
 //

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 
@@ -23,10 +24,26 @@ const packedValues = `string_agg(int4send(shard) || int4send(length(value)) || v
 const gatherQuery = `SELECT ` + packedValues + ` FROM generate_series(0, $2::integer - 1) n CROSS JOIN LATERAL (
 	SELECT shard, value FROM $states x WHERE x.shard = n AND x.key = $1 LIMIT 1) s`
 
-// gathered has the values of a key that mergeQuery has read in a snapshot.
+// gathered has the values of a key that mergeQuery reads in a snapshot.
 type gathered struct {
-	key    string
-	packed []byte
+	key string
+	// packed is nil until they have arrived.
+	packed atomic.Pointer[[]byte]
+}
+
+// gatherWith returns the place for the values that a merge gathers, or nil. It also reports whether the merge must fetch them,
+// which only the first one of a shared snapshot does.
+func (t *readTransaction) gatherWith(m storage.Merge) (_ *gathered, fetches bool) {
+	if len(m.Gathers) == 0 || !isIndexed(m.Gathers) || t.gathered.Load() != nil {
+		return nil, false
+	}
+	ahead := &gathered{key: string(m.Gathers)}
+	if t.brief == nil {
+		return ahead, true
+	}
+	found, shared := t.brief.gathers.LoadOrStore(ahead.key, ahead)
+	ahead, _ = found.(*gathered)
+	return ahead, !shared
 }
 
 // Gather implements [storage.Gatherer] with one statement, which returns one row, unless Merge has fetched that already.
@@ -39,8 +56,8 @@ func (s *Store) Gather(ctx context.Context, key []byte, found func(shard uint32,
 		return err
 	}
 	var packed []byte
-	if ahead := t.gathered.Load(); ahead != nil && ahead.key == string(key) {
-		packed = ahead.packed
+	if ahead := t.gathered.Load(); ahead != nil && ahead.key == string(key) && ahead.packed.Load() != nil {
+		packed = *ahead.packed.Load()
 	} else {
 		var b pgx.Batch
 		b.Queue(s.sql.gather, notNil(key), s.info.Shards).QueryRow(func(row pgx.Row) error { return row.Scan(&packed) })

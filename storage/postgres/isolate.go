@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -31,11 +32,13 @@ type readTransaction struct {
 	errs map[uint32]error
 	// gathered is nil until a merge has gathered a key.
 	gathered atomic.Pointer[gathered]
-
-	mu   sync.Mutex
-	conn *pgx.Conn
-	// brief is nil unless the transaction begins with its first read; see brief.go.
+	// Either conn or brief is set; see brief.go.
+	conn  *pgx.Conn
 	brief *brief
+
+	mu sync.Mutex
+	// begun is set once a read of the brief snapshot has succeeded, and void once one has failed.
+	begun, void bool
 }
 
 // Isolate implements [storage.Isolator] with a transaction, which holds a connection. A pool of fewer than four
@@ -43,6 +46,11 @@ type readTransaction struct {
 func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) error {
 	if cap(s.isolating) == 0 {
 		return read(ctx)
+	}
+	if isBrief, small := storage.IsBrief(ctx); isBrief && ctx.Value(pinKey{s}) == nil {
+		if err := s.readBriefly(ctx, small, read); !errors.Is(err, errMustRepeat) {
+			return err
+		}
 	}
 	if err := s.isolating.enter(ctx); err != nil {
 		return err
@@ -56,23 +64,9 @@ func (s *Store) isolate(ctx context.Context, read func(context.Context) error) e
 	ctx, end := s.bounded(ctx)
 	defer end()
 	pinned, _ := ctx.Value(pinKey{s}).(*pin)
-	tryBrief := pinned == nil && storage.IsBrief(ctx)
 	var result error
 	err := s.do(ctx, func(attempt context.Context, conn *pgx.Conn) error {
 		defer s.endTransaction(conn)
-		if tryBrief {
-			tryBrief = false
-			b := s.readBriefly(ctx, conn, read)
-			if b.lost != nil && conn.IsClosed() && ctx.Err() == nil {
-				return b.lost
-			}
-			if !b.mustRepeat || ctx.Err() != nil {
-				result = b.result
-				end() // as below
-				return nil
-			}
-			s.endTransaction(conn)
-		}
 		taken, err := s.beginSnapshot(attempt, conn, pinned)
 		if err != nil {
 			return err
@@ -228,15 +222,17 @@ func (t *readTransaction) scanKeys(ctx context.Context, k *keyScan) error {
 func (t *readTransaction) send(ctx context.Context, b *pgx.Batch) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if t.brief != nil {
+		t.void = t.void || !t.brief.send(ctx, b)
+		if t.void {
+			return errMustRepeat
+		}
+		t.begun = true
+		return nil
+	}
 	bounded, cancel := context.WithTimeout(ctx, t.store.options.Timeout)
 	defer cancel()
-	var err error
-	if t.brief != nil {
-		err = t.sendBrief(bounded, b)
-	} else {
-		err = sendWithGrace(bounded, t.conn, b)
-	}
-	if err != nil {
+	if err := sendWithGrace(bounded, t.conn, b); err != nil {
 		return fmt.Errorf("%w: %w", cmp.Or(context.Cause(ctx), ErrUnavailable), err)
 	}
 	return nil

@@ -28,6 +28,9 @@ UNION ALL SELECT k.i, r.* FROM o, unnest($1::bytea[], $2::bytea[]) WITH ORDINALI
 	ORDER BY key ` + direction + `, shard ` + direction + ` LIMIT CASE WHEN o.usable THEN $3::bigint ELSE 0 END) r`
 }
 
+// genericPlans precedes the statements of a page, because planning them takes longer than running them.
+const genericPlans = `SET LOCAL plan_cache_mode = force_generic_plan`
+
 // mergedRow is a row of mergeQuery.
 type mergedRow struct {
 	record
@@ -74,11 +77,14 @@ func (t *readTransaction) merge(ctx context.Context, m storage.Merge) (all []mer
 		query, sign = t.store.sql.mergeDown, -1
 	}
 	var gathers, packed []byte
-	if len(m.Gathers) > 0 && isIndexed(m.Gathers) && t.gathered.Load() == nil {
+	ahead, fetches := t.gatherWith(m)
+	if fetches {
 		gathers = m.Gathers
 	}
 	var b pgx.Batch
-	b.Queue(`SET LOCAL plan_cache_mode = force_generic_plan`) // planning this and the page's next statements takes longer than running them
+	if t.brief == nil {
+		b.Queue(genericPlans)
+	}
 	b.Queue(query, lows, highs, m.Limit, m.Values, gathers).Query(func(rows pgx.Rows) error {
 		var ordinal int64
 		var shard int32
@@ -92,6 +98,9 @@ func (t *readTransaction) merge(ctx context.Context, m storage.Merge) (all []mer
 			r = record{}
 			return nil
 		})
+		if err == nil && fetches && packed != nil {
+			ahead.packed.Store(&packed)
+		}
 		return err
 	})
 	if err := t.send(ctx, &b); err != nil {
@@ -101,8 +110,8 @@ func (t *readTransaction) merge(ctx context.Context, m storage.Merge) (all []mer
 		t.store.keyIndex.noteMissing()
 		return nil, errors.ErrUnsupported
 	}
-	if gathers != nil {
-		t.gathered.Store(&gathered{key: string(gathers), packed: packed})
+	if ahead != nil {
+		t.gathered.Store(ahead)
 	}
 	slices.SortFunc(all, func(a, b mergedRow) int { // a join promises no order
 		return cmp.Or(cmp.Compare(a.inRange, b.inRange), sign*bytes.Compare(a.key, b.key), sign*cmp.Compare(a.shard, b.shard))

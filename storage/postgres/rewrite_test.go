@@ -30,7 +30,7 @@ func TestSnapshotsSurviveARewrite(t *testing.T) {
 		read    func(context.Context, *postgres.Spread) error
 	}{
 		"isolated": {false, isolate},
-		"brief":    {false, func(ctx context.Context, s *postgres.Spread) error { return isolate(storage.Brief(ctx), s) }},
+		"brief":    {false, func(ctx context.Context, s *postgres.Spread) error { return isolate(storage.Brief(ctx, true), s) }},
 		"pinned": {false, func(ctx context.Context, s *postgres.Spread) error {
 			return s.Pin(ctx, func(ctx context.Context) error { return isolate(ctx, s) })
 		}},

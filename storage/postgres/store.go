@@ -54,6 +54,7 @@ type Store struct {
 	scanningKeys turnstile
 	// isolating limits the snapshots; see snapshotShare.
 	isolating turnstile
+	briefs    briefs
 	exporters exporters
 	keyIndex  keyIndex
 	// sessions tracks the connections of the pool and of the lockKeeper.

@@ -44,32 +44,27 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 	defer s.measure(time.Now(), &cost)
 	q.listsLater = in.GetLaterValues() && !isolated(ctx) // nothing moves within the snapshot of a query method
 	q.compact = in.GetCompact()
-	memo, reads := s.memoOf(k.Name()), ctx
-	if s.distant() {
-		reads = storage.Brief(ctx)
-		q.marksFinal = memo.mayMarkFinal()
-	}
+	memo, reads, small := s.memoOf(k.Name()), ctx, false
 	if isolationOf(ctx) == nil { // a query method has its own limit, and must not wait while it has a snapshot
 		hasPlace, err := memo.pages.enter(ctx, int(in.GetLimit()), s.Remote)
 		if err != nil {
 			return nil, false, err
 		}
 		defer memo.pages.leave(hasPlace)
+		small = !hasPlace && memo.pages.noted.Load() && q.skip == 0 && !q.where.filters()
+	}
+	if s.distant() {
+		reads = storage.Brief(ctx, small)
 	}
 	var hits []*hit
 	var next []byte
-	runs := 0
 	q.spare, _ = hitBuffers.Get().(*hitBuffer)
 	err = s.isolate(reads, func(ctx context.Context) (err error) {
-		runs++
 		rest := *q
 		hits, next, building, err = s.findPage(ctx, &rest)
 		cost.Entries += rest.examined
 		return err
 	}, k.Name())
-	if q.marksFinal && runs > 1 {
-		memo.unmarked.Store(pagesAfterRepeat)
-	}
 	if err != nil { // an outdated marker may be the cause
 		memo.forgetMarkers()
 		return nil, building, err
@@ -162,8 +157,7 @@ func (s *Scanner) findSome(ctx context.Context, q *query, limit int) (_ []*hit, 
 	if stateless {
 		err = s.readGroup(ctx, k.Name(), nil, complete.shards, after)
 	} else {
-		final := q.marksFinal && (len(read) == limit || next == nil) && s.memoOf(k.Name()).oneGroup(len(read))
-		read, err = s.readHits(storage.WithFinal(ctx, final), k.Name(), read, complete.shards, after)
+		read, err = s.readHits(ctx, k.Name(), read, complete.shards, after)
 	}
 	if err != nil {
 		return nil, nil, false, err

@@ -44,7 +44,6 @@ func (r *round) readMerged(ctx context.Context, ranges []storage.KeyRange) error
 		return err
 	}
 	perRead := max(1, surveyEntries/(seekCost+m.Limit))
-	ctx = storage.WithFinal(ctx, knowsHolds && len(ranges) <= perRead && r.completesPage(m))
 	for m.Ranges = range slices.Chunk(ranges, perRead) {
 		in := orderedRead{round: r, limit: m.Limit}
 		if err := cmp.Or(m.Run(ctx, r.scanner.Records, in.take), r.err); err != nil {
@@ -60,18 +59,6 @@ func (r *round) readMerged(ctx context.Context, ranges []storage.KeyRange) error
 	}
 	r.survey(ctx)
 	return r.err
-}
-
-// completesPage reports whether a query that marks its final read will probably need no read after a merge.
-func (r *round) completesPage(m storage.Merge) bool {
-	q := r.query
-	if !q.marksFinal || q.skip > 0 || q.where.filters() {
-		return false
-	}
-	if q.needsNoRecords() && r.held != nil {
-		return len(r.held) == 0
-	}
-	return m.Values && r.scanner.memoOf(q.kind.Name()).oneGroup(r.matches.most)
 }
 
 // mergeHolds fills r.held from the global index. It reports false if the round must read each shard for that.

@@ -41,8 +41,6 @@ type query struct {
 	held map[string]uint32
 	// mixed is set if the shards have different versions of the index, so that it can be used only while it is empty.
 	mixed bool
-	// marksFinal is set if the query tells the store which read is probably its last; see storage.WithFinal.
-	marksFinal bool
 	// listsLater is set if the hits get their later values.
 	listsLater bool
 	// compact is set if the reply leaves it to the caller to derive the values and the cursors.

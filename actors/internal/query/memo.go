@@ -24,8 +24,6 @@ type memo struct {
 	// empty has the indexes in which KeptIndexes has found no value in either version. It may be nil.
 	empty atomic.Pointer[[]kind.Index]
 	pages pageLimiter
-	// unmarked is the number of pages that will still keep their snapshots to the end, because one was repeated.
-	unmarked atomic.Int32
 	// markers has the last marker of each shard, because decoding them would dominate a small query.
 	markers []atomic.Pointer[decodedMarker]
 	// quiet has the latest result for each shard that had nothing for a follower of changes.
@@ -76,15 +74,6 @@ func (s *Scanner) memoOf(name string) *memo {
 	m, _ := found.(*memo)
 	return m
 }
-
-// oneGroup reports whether a number of states will probably be read at once.
-func (m *memo) oneGroup(states int) bool { return int64(states) <= m.firstHits.Load() }
-
-// pagesAfterRepeat limits the share of pages that are repeated because a hold has followed their final read.
-const pagesAfterRepeat = 64
-
-// mayMarkFinal counts a page, and reports whether it may mark a read as final.
-func (m *memo) mayMarkFinal() bool { return m.unmarked.Load() <= 0 || m.unmarked.Add(-1) < 0 }
 
 // lastMarkers returns the markers that earlier reads have found.
 func (m *memo) lastMarkers() *markerSet {

@@ -21,6 +21,7 @@ const (
 // once it is complete. The size of a page is unknown beforehand, so its number of rows and the kind's recent pages decide.
 type pageLimiter struct {
 	largeUntil atomic.Int64 // in Unix milliseconds, or 0
+	noted      atomic.Bool  // the kind has had a page
 	once       sync.Once
 	places     chan struct{}
 }
@@ -59,5 +60,8 @@ func (l *pageLimiter) note(hits []*hit) {
 	}
 	if size >= largePageBytes {
 		l.largeUntil.Store(time.Now().Add(largeFor).UnixMilli())
+	}
+	if !l.noted.Load() { // all processors share it
+		l.noted.Store(true)
 	}
 }

@@ -92,7 +92,7 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 		return nil
 	}
 	if len(shards) == s.Shards {
-		switch err := s.gatherMarkers(storage.WithFinal(ctx, false), name, marked); {
+		switch err := s.gatherMarkers(ctx, name, marked); {
 		case err == nil:
 			shards, marked = nil, nil
 		case !errors.Is(err, errors.ErrUnsupported):
