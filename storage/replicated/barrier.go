@@ -64,12 +64,17 @@ const askTicks = 3
 
 // barrier waits until this replica has applied every entry that was committed when the call began.
 func (g *group) barrier(ctx context.Context) error {
+	return g.await(ctx, g.joinBarrier(), nil)
+}
+
+// joinBarrier returns a channel that is closed when barrier would return.
+func (g *group) joinBarrier() <-chan struct{} {
 	b, first := g.core.barriers.join()
 	if first {
 		runtime.Gosched() // lets the calls that have arrived together join, instead of waiting for the next request
 		wake.Signal(g.asking)
 	}
-	return g.await(ctx, b.done)
+	return b.done
 }
 
 // join returns a barrier that has not been requested yet. Its first caller must see to a flush of the core.

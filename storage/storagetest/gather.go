@@ -36,13 +36,20 @@ func testGather(f *fixture) {
 		f.commit(shard, 1, set("ja", stored[shard]))
 	}
 	for range 40 {
-		change()
+		if random.IntN(2) == 0 {
+			change()
+		}
 		f.inSnapshot(func(ctx context.Context) {
 			want, got := maps.Clone(stored), make(map[uint32]string)
-			change()
-			err := store.Gather(ctx, []byte("ja"), func(shard uint32, value []byte) { got[shard] = string(value) })
-			if err != nil || !maps.Equal(got, want) {
-				f.Errorf("Gather found %v, %v; want %v", got, err, want)
+			for range 3 {
+				if random.IntN(2) == 0 {
+					change()
+				}
+				clear(got)
+				err := store.Gather(ctx, []byte("ja"), func(shard uint32, value []byte) { got[shard] = string(value) })
+				if err != nil || !maps.Equal(got, want) {
+					f.Errorf("Gather found %v, %v; want %v", got, err, want)
+				}
 			}
 		})
 	}

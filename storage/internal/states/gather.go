@@ -1,6 +1,7 @@
 package states
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -12,7 +13,7 @@ import (
 )
 
 // Gather implements storage.Gatherer for the snapshot in a context. Between two checkpoints, only the first call for a key
-// reads Pebble.
+// reads Pebble. The key must not be empty.
 func Gather(ctx context.Context, key []byte, found func(shard uint32, value []byte)) error {
 	d, ok := storage.SnapshotOf(ctx).(*DB)
 	if !ok {
@@ -28,16 +29,58 @@ func Gather(ctx context.Context, key []byte, found func(shard uint32, value []by
 		t.keys.addGathered(key, stored)
 	}
 	hash := xxhash.Sum64(key)
+	active := t.active.gather(hash, key)
 	for shard, value := range stored {
-		exists := value != nil
-		if newer, deleted, ok := t.get(uint32(shard), hash, key); ok {
-			value, exists = newer, !deleted
+		r := active.records[shard]
+		if active.limit > t.limit { // the records may be newer than the snapshot
+			r.value, r.deleted, r.found = t.active.get(uint32(shard), hash, key, t.limit)
 		}
-		if exists {
+		if !r.found && t.frozen != nil {
+			r.value, r.deleted, r.found = t.frozen.get(uint32(shard), hash, key, noLimit)
+		}
+		switch {
+		case r.found && !r.deleted:
+			found(uint32(shard), r.value)
+		case !r.found && value != nil:
 			found(uint32(shard), value)
 		}
 	}
 	return ctx.Err()
+}
+
+// gatheredTail has the records of one key in each shard of a tail. It is immutable.
+type gatheredTail struct {
+	records []tailRecord
+	// limit is the lowest limit of a reader that is known to see exactly these records.
+	limit uint64
+	// writes is the total of the key's counter at that limit.
+	writes uint64
+}
+
+// tailRecord has the results of Tail.get.
+type tailRecord struct {
+	value          []byte
+	deleted, found bool
+}
+
+// gather returns the latest records of a key. It looks them up only if the key has been written since the last call.
+func (t *Tail) gather(hash uint64, key []byte) *gatheredTail {
+	c := t.findCounter([][]byte{key})
+	if c == nil {
+		c = t.counterOf([][]byte{bytes.Clone(key)})
+	}
+	if g := c.gathered.Load(); g != nil && g.writes == c.total() {
+		return g
+	}
+	t.applying.Lock()
+	defer t.applying.Unlock()
+	g := &gatheredTail{records: make([]tailRecord, len(t.shards)), limit: t.applied + 1, writes: c.total()}
+	for shard := range g.records {
+		r := &g.records[shard]
+		r.value, r.deleted, r.found = t.get(uint32(shard), hash, key, noLimit)
+	}
+	c.gathered.Store(g)
+	return g
 }
 
 // gatherStored returns the value that Pebble has for a key in each shard, or nil.

@@ -23,6 +23,16 @@ type writeCounter struct {
 	// writes has an element for each shard. It rises while the writer holds the shard's lock, so a lookup or a scan that
 	// follows a load finds every record that the load has counted.
 	writes []atomic.Uint64
+	// gathered is the latest result of Tail.gather for a counter's only prefix, or nil.
+	gathered atomic.Pointer[gatheredTail]
+}
+
+// total adds up the writes of all shards.
+func (c *writeCounter) total() (sum uint64) {
+	for shard := range c.writes {
+		sum += c.writes[shard].Load()
+	}
+	return sum
 }
 
 // note counts a record if its key has one of the prefixes.
