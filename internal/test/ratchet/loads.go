@@ -103,7 +103,9 @@ var loads = []load{
 	{embedded + "workflow", func(ctx context.Context, d *doors, n int) error {
 		return awaitWork(flow.Start.Call(ctx, d.invoker, idOf(n), n))
 	}},
+	{"go/new", func(ctx context.Context, d *doors, n int) error { return errorOf(add.Call(ctx, d.invoker, idOf(n), 1)) }},
 	{"go/indexed", placeOrder},
+	{"go/indexed-thrice", shipParcel},
 	{"go/page", readNewest},
 	{"http/page", postNewest},
 	{"go/stored-page", readStored}, // takes a checkpoint, so the loads above must come first
@@ -163,6 +165,7 @@ func kinds() []*grains.Kind {
 			})),
 		relayKind(),
 		orderKind(),
+		parcelKind(),
 		jobs.Kind(workflow.Limits{}, perform),
 		flow.Kind(func(w *workflow.Run, n int) (int, error) { return step.Do(w, n) }, workflow.OnStep(step, perform)),
 	}

@@ -36,6 +36,24 @@ func orderKind() *grains.Kind {
 		grains.OnIndex(byTime, func(o *order) []int64 { return []int64{o.At} }))
 }
 
+var ship = grains.Write[order, struct{}]("Parcel", "Ship")
+
+func parcelKind() *grains.Kind {
+	return grains.New("Parcel",
+		grains.OnWrite(ship, func(o *order, _ *grains.Turn, in order) (struct{}, error) {
+			*o = in
+			return struct{}{}, nil
+		}),
+		grains.OnIndex(grains.NewIndex[order, int64]("Parcel", "ByTime"), func(o *order) []int64 { return []int64{o.At} }),
+		grains.OnIndex(grains.NewIndex[order, int64]("Parcel", "ByDepot"), func(o *order) []int64 { return []int64{o.At % 7} }),
+		grains.OnIndex(grains.NewIndex[order, string]("Parcel", "ByNote"), func(o *order) []string { return []string{o.Note} }))
+}
+
+// shipParcel creates a grain that has three indexes.
+func shipParcel(ctx context.Context, d *doors, n int) error {
+	return errorOf(ship.Call(ctx, d.invoker, idOf(n), order{At: int64(n), Note: idOf(n)}))
+}
+
 // placeOrder creates a grain that has an index. Its time is below those of placeOrders, so that no page shows it.
 func placeOrder(ctx context.Context, d *doors, n int) error {
 	return errorOf(place.Call(ctx, d.invoker, "old-"+idOf(n), order{At: -int64(n), Note: strings.Repeat("n", 200)}))
