@@ -1,6 +1,7 @@
 package grains_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -160,6 +161,33 @@ func TestPurgeRemovesTheOverflow(t *testing.T) {
 			p.start(keyIn(1, "later"), flow{Total: flowChunk, Route: []string{sink}})
 			bubble.Pass(15 * time.Second)
 			p.wantAll(sink, flowChunk)
+			if n := storedMessages(t, store); n != 0 {
+				t.Errorf("%d messages are stored", n)
+			}
+		})
+	}
+}
+
+// A compaction that began earlier would leave the purged messages in the store's files.
+func TestCompactionAwaitsThePurgeOfAnOverflow(t *testing.T) {
+	t.Parallel()
+	for name, disturb := range map[string]func(*pipelines){
+		"at once":         func(*pipelines) {},
+		"through a crash": func(p *pipelines) { p.rt.LosePower() },
+		"during a pause":  (*pipelines).pause,
+	} {
+		bubble.Subtest(t, name, func(t *testing.T) {
+			store, sink := slowStore(), keyIn(0, "sink")
+			p := overflowed(t, store, &brokenSink{source: keyIn(1, "source")}, sink, 100*flowChunk)
+			if _, err := purgeStage.Call(t.Context(), p, sink, 0); err != nil {
+				t.Fatal(err)
+			}
+			disturb(p)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			if err := p.rt.AwaitSweeps(ctx); err != nil {
+				t.Fatal(err)
+			}
 			if n := storedMessages(t, store); n != 0 {
 				t.Errorf("%d messages are stored", n)
 			}

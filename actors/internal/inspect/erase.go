@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
@@ -61,19 +62,48 @@ func (ins *Inspector) readSessions(ctx context.Context, shard uint32) (map[strin
 	return found, cmp.Or(err, broken)
 }
 
-// AwaitSweeps waits until the results of purged grains have been erased, and the entries that were deleted
+// AwaitSweeps waits until the results of purged grains have been erased, and their messages and the entries that were deleted
 // before the call have left the store, in the shards of all nodes.
 func (ins *Inspector) AwaitSweeps(ctx context.Context) error {
 	for shard := range ins.shards {
-		for _, prefix := range [][]byte{record.RepeatMarks(), record.PurgeMarks(), {record.TableGarbage}} {
-			if err := ins.awaitDeletion(ctx, shard, prefix); err != nil {
-				return failure.Wrap(err, failure.StoreUnavailable,
-					"shard %d may still have deleted data to remove; check that a node with the program serves it: %v",
-					shard, err)
-			}
+		if err := ins.awaitShardSweeps(ctx, shard); err != nil {
+			return failure.Wrap(err, failure.StoreUnavailable,
+				"shard %d may still have deleted data to remove; check that a node with the program serves it: %v",
+				shard, err)
 		}
 	}
 	return nil
+}
+
+func (ins *Inspector) awaitShardSweeps(ctx context.Context, shard uint32) error {
+	for _, prefix := range [][]byte{record.RepeatMarks(), record.PurgeMarks(), {record.TableGarbage}} {
+		if err := ins.awaitDeletion(ctx, shard, prefix); err != nil {
+			return err
+		}
+	}
+	marks, err := ins.purgedInboxes(ctx, shard) // a purge that is repeated after a restore may have added one
+	for _, mark := range marks {
+		if err == nil {
+			err = ins.awaitDeletion(ctx, shard, mark)
+		}
+	}
+	return err
+}
+
+// purgedInboxes returns the keys of the marks of the inboxes whose purged messages are still being deleted; see record.PurgedMessages.
+func (ins *Inspector) purgedInboxes(ctx context.Context, shard uint32) (marks [][]byte, _ error) {
+	ctx, err := ins.prepareScan(ctx)
+	if err != nil {
+		return nil, err
+	}
+	inboxes, number := []byte{record.TableMail}, binary.BigEndian.AppendUint64(nil, record.PurgedMessages)
+	err = ins.store.Scan(ctx, shard, inboxes, record.PrefixEnd(inboxes), func(key, _ []byte) bool {
+		if bytes.HasSuffix(key, number) {
+			marks = append(marks, bytes.Clone(key))
+		}
+		return true
+	})
+	return marks, err
 }
 
 // awaitDeletion waits until a shard has no record with a prefix, up to the last such record that it has now.
