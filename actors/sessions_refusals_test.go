@@ -7,10 +7,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 const overLimit = failure.Refusal("OVER_LIMIT")
@@ -60,7 +63,7 @@ func (l *limiter) start() {
 	}
 	take := func(s *limit, _ *grains.Turn, delay time.Duration) (int, error) { return count(&s.Stored, delay) }
 	soft := func(s *limit, _ *grains.Turn, delay time.Duration) (int, error) { return count(&s.Soft, delay) }
-	l.batcher = &batcher{rig: newRig(l.t, l.disk, withDeclared(l.t, grains.New("Limit",
+	l.batcher = &batcher{rig: newRig(l.t, l.disk, withLock, withDeclared(l.t, grains.New("Limit",
 		grains.OnWrite(grains.Write[time.Duration, int]("Limit", "Take"), take),
 		grains.OnWrite(grains.Write[time.Duration, int]("Limit", "Soft").Repeatable(), soft))))}
 }
@@ -78,10 +81,22 @@ func (l *limiter) make(one try) error {
 	c, q := commandGrain("Limit", one.method, "a", one.delay)
 	q.IdempotencyKey = one.key
 	c.info = &callinfo.Info{Resent: one.resent}
+	return l.send(one.in, c)
+}
+
+func (l *limiter) send(in invoke.Session, c *command) error {
 	if !l.batches {
-		return l.single(one.in, c)
+		return l.single(in, c)
 	}
-	return errors.Join(l.run(one.in, c), c.err)
+	return errors.Join(l.run(in, c), c.err)
+}
+
+func (l *limiter) restart() {
+	l.t.Helper()
+	if err := l.Stop(l.t.Context()); err != nil {
+		l.t.Fatal(err)
+	}
+	l.start()
 }
 
 func (l *limiter) expect(one try, want error) {
@@ -174,10 +189,7 @@ func TestNoDelayedCopyFollowsARefusal(t *testing.T) {
 		l.expect(try{method: "Take", delay: time.Second, key: "k", resent: true}, failure.OutcomeUnknown)
 		l.expect(try{method: "Soft", key: "k", resent: true}, failure.OutcomeUnknown)
 
-		if err := l.Stop(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		l.start()
+		l.restart()
 		l.opened.Store(true)
 		for _, one := range calls {
 			if e, _ := errors.AsType[*failure.Error](l.make(one)); e == nil || e.Refusal() != overLimit || e.RetryAfter != one.delay {
@@ -186,6 +198,76 @@ func TestNoDelayedCopyFollowsARefusal(t *testing.T) {
 		}
 		if n := l.applied.Load(); n != 0 {
 			t.Errorf("%d copies were applied", n)
+		}
+	})
+}
+
+// addUpToZero returns an add that a counter refuses unless it is negative.
+func addUpToZero(resent bool) *command {
+	c := commandAdd("a", 1)
+	c.request = &quernv1.CounterServiceAddRequest{Key: "a", Max: new(int64(0))}
+	c.info = &callinfo.Info{Resent: resent}
+	return c
+}
+
+func TestBuiltInRefusalIsStoredOnlyIfACopyMayFollow(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct{ marks, resent, stored bool }{
+		"first try":       {marks: true},
+		"resent":          {marks: true, resent: true, stored: true},
+		"client of 0.9.0": {stored: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			eachLimiter(t, func(t *testing.T, l *limiter) {
+				in := invoke.Session{ID: l.mustOpen(t, "a"), Number: 1, MarksResent: test.marks}
+				_ = l.send(in, commandAdd("a", 5)) // renews the session, and loads the counter
+				synctest.Wait()
+				before := l.disk.commits.Load()
+				in.Number++
+				if err := l.send(in, addUpToZero(test.resent)); !errors.Is(err, failure.Limit) {
+					t.Fatalf("the add has got %v", err)
+				}
+				synctest.Wait()
+				if n := l.disk.commits.Load() - before; (n != 0) != test.stored {
+					t.Fatalf("there were %d commits", n)
+				}
+				if !test.stored {
+					return
+				}
+				l.restart()
+				if err := l.send(invoke.Session{}, commandAdd("a", -10)); err != nil {
+					t.Fatal(err)
+				}
+				if err := l.send(in, addUpToZero(false)); !errors.Is(err, failure.Limit) {
+					t.Errorf("the delayed copy has got %v", err)
+				}
+			})
+		})
+	}
+}
+
+// TestRefusedReleaseStopsALateAcquire gives up the request with the number 2, which arrives after a restart.
+func TestRefusedReleaseStopsALateAcquire(t *testing.T) {
+	t.Parallel()
+	eachLimiter(t, func(t *testing.T, l *limiter) {
+		id := l.mustOpen(t, "a")
+		l.expect(try{method: "Take", in: invoke.Session{ID: id, Number: 1}}, overLimit) // the first use renews the session
+		synctest.Wait()
+		release := &command{
+			method: invoke.LockRelease, key: "a",
+			request: &quernv1.LockServiceReleaseRequest{Key: "a", Owner: "ann"}, reply: new(quernv1.LockServiceReleaseResponse),
+		}
+		if err := l.send(invoke.Session{ID: id, Number: 3, Settled: 2, MarksResent: true}, release); !errors.Is(err, failure.NotHolder) {
+			t.Fatalf("the release has got %v", err)
+		}
+		l.restart()
+		acquire := &command{
+			method: invoke.LockAcquire, key: "a",
+			request: &quernv1.LockServiceAcquireRequest{Key: "a", Owner: "ann", Ttl: durationpb.New(time.Minute)}, reply: new(quernv1.LockServiceAcquireResponse),
+		}
+		if err := l.send(invoke.Session{ID: id, Number: 2, MarksResent: true}, acquire); !errors.Is(err, failure.SessionExpired) {
+			t.Errorf("the late request has got %v", err)
 		}
 	})
 }

@@ -271,9 +271,9 @@ func (st *stream) lookUp(m *handles.Method) {
 // announceSession sends the node the id of a session before the first operation that uses the
 // session. The node applies a frame's sessions before its operations, so a frame must not mix two
 // sessions of one shard. It cannot, because the writer numbers all operations of a frame and
-// finishes the frame without releasing engine.mu.
+// finishes the frame without releasing engine.mu. The announcement also promises what call.resent does.
 func (st *stream) announceSession(s *session) {
 	st.announced.add(s.shard)
 	st.headRoom()
-	st.out.head = wire.AppendSession(st.out.head, s.shard, s.id, false)
+	st.out.head = wire.AppendSession(st.out.head, s.shard, 0, s.id, true)
 }

@@ -43,6 +43,33 @@ func (s *fakeStream) batch(session string) *quernv1.StreamBatch {
 	}
 }
 
+// resent returns the client's next n operations, which must be marked as resent.
+func (s *fakeStream) resent(n int) (all []*quernv1.StreamOperation) {
+	s.t.Helper()
+	for len(all) < n {
+		all = append(all, s.next().GetOperations()...)
+	}
+	for _, o := range all {
+		if info, _ := callinfo.Decode(o.GetInfo()); !info.IsResent() {
+			s.t.Errorf("the number %d is not marked as resent", o.GetNumber())
+		}
+	}
+	return all
+}
+
+// answerResent expects an addition for each number, with the key that together has given it. The reply is the number.
+func (s *fakeStream) answerResent(numbers ...uint64) {
+	s.t.Helper()
+	for i, o := range s.resent(len(numbers)) {
+		var q quernv1.CounterServiceAddRequest
+		err := proto.Unmarshal(o.GetRequest(), &q)
+		if err != nil || o.GetNumber() != numbers[i] || q.GetKey() != string(rune('a'+numbers[i]-3)) {
+			s.t.Errorf("the client resent the key %q with the number %d, want %d; error %v", q.GetKey(), o.GetNumber(), numbers[i], err)
+		}
+		s.value(o, int64(numbers[i]))
+	}
+}
+
 // answer replies to a batch of additions. Each reply is either a value or the reason for a
 // failure.
 func (s *fakeStream) answer(b *quernv1.StreamBatch, answers ...any) {
@@ -226,11 +253,7 @@ func TestLostAnswerOfABatch(t *testing.T) {
 		}
 		s.cancel()
 		s = <-g.streams
-		b := s.batch(sessionOne)
-		if !slices.Equal(keysOf(t, b), []string{"a", "c"}) || !slices.Equal(numbersOf(t, b), []uint64{3, 5}) {
-			t.Errorf("the client resent %v with the numbers %v", keysOf(t, b), numbersOf(t, b))
-		}
-		s.answer(b, 3, 5)
+		s.answerResent(3, 5)
 		hasValues(t, []<-chan result{got[0], got[2]}, 3, 5)
 		_ = c.Close()
 	})
@@ -293,14 +316,14 @@ func TestSessionIsReopenedForWaitingCalls(t *testing.T) {
 		for range window + 1 {
 			addTo(t.Context(), c, "k", 1)
 		}
-		failAll := func(b *quernv1.StreamBatch, why failure.Reason) int {
-			s.answer(b, slices.Repeat([]any{why}, len(b.GetRequests()))...)
-			return len(b.GetRequests())
-		}
 		for sent := 0; sent < window; {
-			sent += failAll(s.batch(sessionOne), failure.OutcomeUnknown)
+			b := s.batch(sessionOne)
+			s.answer(b, slices.Repeat([]any{failure.OutcomeUnknown}, len(b.GetRequests()))...)
+			sent += len(b.GetRequests())
 		}
-		failAll(s.batch(sessionOne), failure.SessionExpired)
+		for _, o := range s.resent(1) {
+			s.refuse(o, &quernv1.StreamError{Reason: failure.SessionExpired.String()})
+		}
 		for began := time.Now(); len(s.next().GetOpenSessions()) == 0; {
 			if time.Since(began) > time.Second {
 				t.Fatal("the client has not asked for a new session")
@@ -318,11 +341,8 @@ func TestShortAnswerToABatch(t *testing.T) {
 		g, c, s, b, got := together(t, t.Context(), t.Context())
 		s.answer(b, 11)
 		s = <-g.streams
-		if b = s.batch(sessionOne); numbersOf(t, b)[0] != 3 {
-			t.Errorf("again under the number %d", numbersOf(t, b)[0])
-		}
-		s.answer(b, 11, 12)
-		hasValues(t, got, 11, 12)
+		s.answerResent(3, 4)
+		hasValues(t, got, 3, 4)
 		_ = c.Close()
 	})
 }

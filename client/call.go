@@ -44,7 +44,7 @@ func (c *call) ended() bool { return c.state == commandAnswered || c.state == co
 // resent reports whether an earlier try of the call may have crashed a node, or may still arrive. Such a call is sent as a
 // single operation, which can say so. Otherwise the shard would not store its refusal. c may be nil.
 func (c *call) resent() bool {
-	return c != nil && c.maybeApplied && (c.method.Kind == invoke.KindGrain || c.method.Kind == handles.KindTransaction)
+	return c != nil && c.maybeApplied && (c.numbered || c.method.Kind == invoke.KindGrain || c.method.Kind == handles.KindTransaction)
 }
 
 // callList is a first-in, first-out list of calls.

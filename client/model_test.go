@@ -89,6 +89,19 @@ func (n *unrulyNode) receive(s *fakeStream, m *quernv1.GrainServiceStreamRequest
 		}
 		out.Batches, held = append(out.Batches, parts[0]), append(held, parts[1])
 	}
+	for _, o := range m.GetOperations() { // these are resent
+		var q quernv1.CounterServiceAddRequest
+		if err := proto.Unmarshal(o.GetRequest(), &q); err != nil {
+			n.t.Error(err)
+		}
+		id := ids[keyspace.Shard(q.GetKey(), n.shards)]
+		reply, reason := n.run(id, wire.Command{Number: o.GetNumber(), Settled: o.GetSettled()}, o.GetRequest())
+		one := &quernv1.StreamReply{Id: o.GetId(), Reply: reply}
+		if reply == nil {
+			one.Error = &quernv1.StreamError{Reason: reason.String()}
+		}
+		out.Replies = append(out.Replies, one)
+	}
 	empty := func(r *quernv1.StreamBatchReply) bool { return len(r.GetPlaces()) == 0 }
 	out.Batches = slices.DeleteFunc(out.Batches, empty)
 	s.send(out)

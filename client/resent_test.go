@@ -34,6 +34,27 @@ func TestCallSaysThatItIsResent(t *testing.T) {
 	})
 }
 
+func TestAddSaysThatItIsResent(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := newFakeNode(t)
+		c, s := g.dial(client.Options{})
+		defer c.Close()
+		result := add(c, t.Context())
+		if first := s.operation(sessionOne); len(first.GetInfo()) != 0 {
+			t.Errorf("the first try has the information %x", first.GetInfo())
+		}
+		s.Close()
+		s = <-g.streams
+		again := s.operation(sessionOne)
+		if info, _ := callinfo.Decode(again.GetInfo()); !info.IsResent() {
+			t.Errorf("the second try has the information %+v", info)
+		}
+		s.value(again, 1)
+		<-result
+	})
+}
+
 func TestARefusedRetryIsNotRetriedAgain(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -4,9 +4,6 @@ import "google.golang.org/protobuf/encoding/protowire"
 
 // This file has the functions that a node uses to forward requests and replies.
 
-// sessionRef is the field of StreamSession that holds the session's reference number.
-const sessionRef = 5
-
 // AppendRawOperation appends an operation whose request is already encoded.
 func AppendRawOperation(b []byte, o *Operation) []byte {
 	b, start := begin(b, requestOperations)
@@ -14,15 +11,6 @@ func AppendRawOperation(b []byte, o *Operation) []byte {
 	b = appendUint(b, operationMethod, uint64(o.Method))
 	b = appendBytes(b, operationRequest, o.Request)
 	return end(o.appendTrailer(b), start)
-}
-
-// AppendRefSession assigns a reference number to a session.
-func AppendRefSession(b []byte, shard, ref uint32, id string) []byte {
-	b, start := begin(b, requestSessions)
-	b = appendUint(b, 1, uint64(shard))
-	b = appendBytes(b, 2, id)
-	b = appendUint(b, sessionRef, uint64(ref))
-	return end(b, start)
 }
 
 // AppendNode announces that the sender is the cluster node with the given name.

@@ -76,7 +76,9 @@ type Command struct {
 type Session struct {
 	// Memo caches the shard's lookup of the session.
 	Memo invoke.Memo
-	ID   string
+	// ID and MarksResent are those of invoke.Session.
+	ID          string
+	MarksResent bool
 }
 
 // Finisher receives the results of a batch.

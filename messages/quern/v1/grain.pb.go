@@ -1171,7 +1171,10 @@ type StreamSession struct {
 	// Used by a client that forwards operations for other clients, which have their own sessions.
 	// It assigns the session a number from 1 to 16,384, so that operations on this stream can
 	// refer to it. 0 means the stream's own session on the shard.
-	Ref           uint32 `protobuf:"varint,5,opt,name=ref,proto3" json:"ref,omitempty"`
+	Ref uint32 `protobuf:"varint,5,opt,name=ref,proto3" json:"ref,omitempty"`
+	// Set by a client that sets `CallInfo.resent` whenever it repeats a numbered operation of any kind.
+	// Otherwise the session stores every refusal of a built-in kind, which takes a commit.
+	MarksResent   bool `protobuf:"varint,6,opt,name=marks_resent,json=marksResent,proto3" json:"marks_resent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1239,6 +1242,13 @@ func (x *StreamSession) GetRef() uint32 {
 		return x.Ref
 	}
 	return 0
+}
+
+func (x *StreamSession) GetMarksResent() bool {
+	if x != nil {
+		return x.MarksResent
+	}
+	return false
 }
 
 // StreamOperation is one operation.
@@ -1426,7 +1436,8 @@ type CallInfo struct {
 	Traceparent string `protobuf:"bytes,5,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	Tracestate  string `protobuf:"bytes,6,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
 	// Set if an earlier try of the call got no reply. The owner then notes the call in the store before
-	// it runs the handler, so that it can refuse a call that keeps crashing nodes.
+	// it runs the handler, so that it can refuse a call that keeps crashing nodes. And a session stores
+	// the call's refusal, so that the earlier try cannot be applied later.
 	Resent bool `protobuf:"varint,9,opt,name=resent,proto3" json:"resent,omitempty"`
 	// The hash of the request to a program's own route for which the call is made. It counts as a part of
 	// each write whose idempotency key ends with "@route".
@@ -2519,13 +2530,14 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x05place\x18\x02 \x01(\rR\x05place\">\n" +
 	"\fStreamMethod\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\rR\x03ref\x12\x1c\n" +
-	"\tprocedure\x18\x02 \x01(\tR\tprocedure\"\x8a\x01\n" +
+	"\tprocedure\x18\x02 \x01(\tR\tprocedure\"\xad\x01\n" +
 	"\rStreamSession\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x12\x14\n" +
 	"\x05close\x18\x03 \x01(\bR\x05close\x12+\n" +
 	"\x05error\x18\x04 \x01(\v2\x15.quern.v1.StreamErrorR\x05error\x12\x10\n" +
-	"\x03ref\x18\x05 \x01(\rR\x03ref\"\x87\x03\n" +
+	"\x03ref\x18\x05 \x01(\rR\x03ref\x12!\n" +
+	"\fmarks_resent\x18\x06 \x01(\bR\vmarksResent\"\x87\x03\n" +
 	"\x0fStreamOperation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\rR\x06method\x12\x18\n" +

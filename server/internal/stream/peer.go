@@ -2,6 +2,7 @@ package stream
 
 import (
 	"github.com/quern-io/quern/failure"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/listen"
 )
 
@@ -41,7 +42,8 @@ func (s *stream) Node(name string) error {
 func (s *stream) betweenNodes() bool { return s.peer.node != "" && s.service.cfg.Peer != nil }
 
 // refSession assigns a reference number to a session.
-func (s *stream) refSession(shard, ref uint32, id []byte) error {
+func (s *stream) refSession(in *quernv1.StreamSession) error {
+	ref := in.GetRef()
 	if !s.betweenNodes() {
 		return failure.New(failure.InvalidField, "unexpected session reference %d: only cluster nodes may use session references", ref)
 	}
@@ -53,8 +55,8 @@ func (s *stream) refSession(shard, ref uint32, id []byte) error {
 	}
 	s.service.sessions.release(s.peer.refs[ref])
 	s.peer.refs[ref] = nil
-	if len(id) > 0 {
-		s.peer.refs[ref] = s.service.sessions.take(shard, string(id))
+	if len(in.GetId()) > 0 {
+		s.peer.refs[ref] = s.service.sessions.take(in)
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/invoke"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // Method implements wire.RequestVisitor.
@@ -31,7 +32,9 @@ func (s *stream) Method(ref uint32, procedure string) error {
 }
 
 // Session implements wire.RequestVisitor.
-func (s *stream) Session(shard, ref uint32, id []byte, closing bool) error {
+func (s *stream) Session(in *quernv1.StreamSession) error {
+	shard, ref := in.GetShard(), in.GetRef()
+	id, closing := in.GetId(), in.GetClose()
 	if shard >= s.service.backend.Shards() {
 		return failure.New(failure.InvalidField, "shard %d does not exist", shard)
 	}
@@ -39,14 +42,14 @@ func (s *stream) Session(shard, ref uint32, id []byte, closing bool) error {
 		return failure.New(failure.InvalidField, "invalid session ID: %d bytes, want %d", len(id), sessionIDBytes)
 	}
 	if ref != 0 && !closing {
-		return s.refSession(shard, ref, id)
+		return s.refSession(in)
 	}
 	name, present := string(id), &s.shardState(shard).session
 	if !closing {
 		s.service.sessions.release(*present)
 		*present = nil
 		if name != "" {
-			*present = s.service.sessions.take(shard, name)
+			*present = s.service.sessions.take(in)
 		}
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/quern-io/quern/internal/wire/op"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // sessionRef is a session for one shard, shared by the streams that use it. The streams of one
@@ -24,18 +25,19 @@ type sessionRefs struct {
 }
 
 type sessionKey struct {
-	shard uint32
-	id    string
+	shard       uint32
+	id          string
+	marksResent bool // a node of 0.9.0 forwards a session without this promise
 }
 
 // take returns a reference to a session, which the caller must release.
-func (n *sessionRefs) take(shard uint32, id string) *sessionRef {
-	key := sessionKey{shard, id}
+func (n *sessionRefs) take(in *quernv1.StreamSession) *sessionRef {
+	key := sessionKey{in.GetShard(), string(in.GetId()), in.GetMarksResent()}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	session := n.all[key]
 	if session == nil {
-		session = &sessionRef{ID: id, shard: shard}
+		session = &sessionRef{ID: key.id, MarksResent: key.marksResent, shard: key.shard}
 		if n.all == nil {
 			n.all = make(map[sessionKey]*sessionRef)
 		}
@@ -55,7 +57,7 @@ func (n *sessionRefs) release(session *sessionRef) {
 	defer n.mu.Unlock()
 	session.streams--
 	if session.streams == 0 {
-		delete(n.all, sessionKey{session.shard, session.ID})
+		delete(n.all, sessionKey{session.shard, session.ID, session.MarksResent})
 	}
 }
 
