@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/quern-io/quern/failure"
@@ -46,6 +47,9 @@ var loads = []load{
 	{embedded + "fresh", func(ctx context.Context, d *doors, n int) error {
 		return errorOf(refill.Call(ctx, d.invoker, keyOf(n), n))
 	}},
+	{embedded + "transfer", func(ctx context.Context, d *doors, n int) error {
+		return transfer(ctx, d, n, "own-"+strconv.Itoa(n)) // the callers' process counts from 0 too
+	}},
 	{"go/counter", addToCounter},
 	{"go/lock", lockAndRelease},
 	{"go/map", func(ctx context.Context, d *doors, n int) error {
@@ -58,12 +62,7 @@ var loads = []load{
 	{"go/keyed", func(ctx context.Context, d *doors, n int) error {
 		return errorOf(add.IdempotencyKey(idOf(n)).Call(ctx, d.invoker, keyOf(n), 1))
 	}},
-	{"go/transfer", func(ctx context.Context, d *doors, n int) error {
-		txn := handles.NewTxn(d.invoker, keyOf(n)).IdempotencyKey(idOf(n))
-		add.In(txn, keyOf(n+callerCount), -1)
-		add.In(txn, keyOf(n), 1)
-		return txn.Commit(ctx)
-	}},
+	{"go/transfer", func(ctx context.Context, d *doors, n int) error { return transfer(ctx, d, n, idOf(n)) }},
 	{grpcStream, write},
 	{"grpc/counter", func(ctx context.Context, d *doors, n int) error {
 		return errorOf(quernv1.NewCounterServiceClient(d.grpc).Add(ctx, &quernv1.CounterServiceAddRequest{Key: keyOf(n)}))
@@ -72,6 +71,7 @@ var loads = []load{
 		ctx = metadata.AppendToOutgoingContext(ctx, wire.HeaderKey, keyOf(n), wire.HeaderIdempotencyKey, idOf(n))
 		return d.grpc.Invoke(ctx, "/Vault/Add", &amount{Value: 1}, new(amount))
 	}},
+	{"grpc/transfer", transferByStub},
 	{"http/counter", func(ctx context.Context, d *doors, n int) error {
 		return errorOf(d.post(ctx, http.StatusOK, d.httpAddr+"/quern.v1.CounterService/Add", fmt.Sprintf(`{"key":%q}`, keyOf(n)), nil))
 	}},
@@ -79,6 +79,7 @@ var loads = []load{
 	{"http/refused", func(ctx context.Context, d *doors, n int) error {
 		return errorOf(d.post(ctx, noAmount.HTTP(), d.httpAddr+"/Account/Add?key="+keyOf(n), "0", nil))
 	}},
+	{"http/transfer", postTransfer},
 	{"http/batch", func(ctx context.Context, d *doors, n int) error { return d.postBatch(ctx, d.httpAddr, n) }},
 	{"web/keyed", func(ctx context.Context, d *doors, n int) error { return d.postKeyed(ctx, d.webAddr, n) }},
 	{"web/batch", func(ctx context.Context, d *doors, n int) error { return d.postBatch(ctx, d.webAddr, n) }},
@@ -199,6 +200,29 @@ func lockAndRelease(ctx context.Context, d *doors, n int) error {
 
 func write(ctx context.Context, d *doors, n int) error {
 	return errorOf(add.Call(ctx, d.invoker, keyOf(n), 1))
+}
+
+func transfer(ctx context.Context, d *doors, n int, id string) error {
+	txn := handles.NewTxn(d.invoker, keyOf(n)).IdempotencyKey(id)
+	add.In(txn, keyOf(n+callerCount), -1)
+	add.In(txn, keyOf(n), 1)
+	return txn.Commit(ctx)
+}
+
+func transferByStub(ctx context.Context, d *doors, n int) error {
+	request := &quernv1.TransactionServiceCommitRequest{Key: keyOf(n), IdempotencyKey: idOf(n)}
+	for _, key := range []string{keyOf(n + callerCount), keyOf(n)} {
+		one, _ := proto.Marshal(&amount{Value: 1}) // every number is valid
+		call := &quernv1.TransactionCall{Kind: "Vault", Method: "Add", Key: key, Request: one}
+		request.Operations = append(request.Operations, &quernv1.TransactionOperation{Operation: &quernv1.TransactionOperation_Call{Call: call}})
+	}
+	return errorOf(quernv1.NewTransactionServiceClient(d.grpc).Commit(ctx, request))
+}
+
+func postTransfer(ctx context.Context, d *doors, n int) error {
+	const call = `{"call":{"kind":"Account","method":"Add","key":%q,"json":"%d"}}`
+	body := fmt.Sprintf(`{"key":%q,"idempotencyKey":%q,"operations":[`+call+`,`+call+`]}`, keyOf(n), idOf(n), keyOf(n+callerCount), -1, keyOf(n), 1)
+	return errorOf(d.post(ctx, http.StatusOK, d.httpAddr+"/quern.v1.TransactionService/Commit", body, nil))
 }
 
 func (d *doors) postKeyed(ctx context.Context, addr string, n int) error {
