@@ -240,7 +240,7 @@ func (hs *holds) answerPrepare(g *grain, c *call, k *stepRun, stored *storev1.Ef
 	if in := hc.request.GetPrepare(); in.GetReceipt() != nil && isKept(err) && (err != nil || slices.ContainsFunc(hc.steps, hasData)) {
 		of := in.GetReceipt()
 		receipt := record.NewReceipt(in.GetAttempt().GetHome(), of.GetIdempotencyKey(), of.GetRequestHash())
-		s.dedup.keepReceipt(g, &receipt, of.GetKeptFor())
+		s.dedup.keepReceipt(g, &storedReceipt{Receipt: receipt, keptFor: of.GetKeptFor()})
 		c.wrote = true
 	}
 	s.gate.answer(g, 0, c, nil)

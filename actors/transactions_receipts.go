@@ -35,14 +35,14 @@ func hasData(st Step) bool {
 // applied, which may include a purge.
 func (tx *transactions) keepReceipts(c *call, refused bool) {
 	s := tx.shard
-	receipt := record.NewReceipt(c.key, c.idempotencyKey, c.hash.Stored().Released)
+	receipt := storedReceipt{Receipt: record.NewReceipt(c.key, c.idempotencyKey, c.hash.Stored().Released), keptFor: c.keptFor}
 	for at := range c.txn.participants {
 		p := &c.txn.participants[at]
 		if p.prepares || !s.rt.kinds[p.kindIndex].userCode {
 			continue
 		}
 		if refused || slices.ContainsFunc(p.steps, func(i uint32) bool { return hasData(c.steps[i]) }) {
-			p.shard.dedup.keepReceipt(p.grain(c), &receipt, c.keptFor)
+			p.shard.dedup.keepReceipt(p.grain(c), &receipt)
 			s.gate.requireAll()
 		}
 	}
