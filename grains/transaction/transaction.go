@@ -143,6 +143,9 @@ func (c *composition) readGuard(own *quernv1.Guard) *handles.Guard {
 	return cmp.Or(guardOf(own), c.guard)
 }
 
+// shortReply is the size up to which the encoded reply of a call needs no allocation of its own.
+const shortReply = 32
+
 // call adds a call of a user-defined kind, and links its result into r.
 func (c *composition) call(q *quernv1.TransactionCall, callers []*quernv1.GrainCaller, r *quernv1.TransactionResult) error {
 	switch {
@@ -156,7 +159,9 @@ func (c *composition) call(q *quernv1.TransactionCall, callers []*quernv1.GrainC
 		reply   quernv1.GrainReply
 		result  quernv1.TransactionCallResult
 		link    quernv1.TransactionResult_Call
+		room    [shortReply]byte
 	})
+	m.reply.Reply = m.room[:0]
 	command := &m.command
 	command.Kind = q.GetKind()
 	command.Key = q.GetKey()
