@@ -7,10 +7,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/txn"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/sys/parallel"
+	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -51,7 +51,8 @@ type batchedTransaction struct {
 	place   [1]uint32
 	call    *call // nil until the first try to enter the shards
 	encoded bool  // the command has the reply
-	request txn.Request
+	decoder codec.TransactionDecoder
+	request quernv1.TransactionServiceCommitRequest
 	reply   quernv1.TransactionServiceCommitResponse
 }
 
@@ -204,10 +205,10 @@ func (b *batchedTransaction) run() (started bool) {
 func (b *batchedTransaction) newCall() bool {
 	q := b.queue
 	rt, cmd := q.rt, b.command()
-	if cmd.Info.FromGrain() || b.request.Decode(cmd.Request) != nil {
+	if cmd.Info.FromGrain() || b.decoder.Decode(cmd.Request, &b.request) != nil {
 		return false
 	}
-	in := &b.request.Message
+	in := &b.request
 	home := rt.shardOf(in.GetKey())
 	if home.id != cmd.Shard || len(in.GetCallers()) > 0 {
 		return false

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/internal/values/codec"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -23,7 +24,8 @@ func NewGRPCFrame(b []byte) *GRPCFrame {
 }
 
 // GRPCCodec is gRPC's protobuf codec, extended to pass a [GRPCFrame] through unchanged. GRPCCodec
-// uses generated code for pages of grains, which are large and are produced only by nodes.
+// uses generated code for pages of grains, which are large and are produced only by nodes. It also avoids reflection
+// for transactions, whose operations and results are slow to decode and encode that way.
 type GRPCCodec struct{ encoding.CodecV2 }
 
 // maxPooled is the largest size class of gRPC's buffer pool. All larger buffers share one list. If
@@ -55,6 +57,10 @@ func (c GRPCCodec) Marshal(v any) (mem.BufferSlice, error) {
 	if f, ok := v.(*GRPCFrame); ok {
 		return mem.BufferSlice{mem.NewBuffer(&f.Bytes, mem.DefaultBufferPool())}, nil
 	}
+	if reply, ok := v.(*quernv1.TransactionServiceCommitResponse); ok {
+		b, err := reply.MarshalVT()
+		return mem.BufferSlice{mem.SliceBuffer(b)}, err
+	}
 	if page, ok := asPage(v); ok {
 		b := mem.DefaultBufferPool().Get(page.SizeVT())
 		_, err := page.MarshalToSizedBufferVT(*b)
@@ -81,6 +87,11 @@ func (c GRPCCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		b := data.MaterializeToBuffer(mem.DefaultBufferPool())
 		defer b.Free()
 		return page.UnmarshalVT(b.ReadOnlyData())
+	}
+	if request, ok := v.(*quernv1.TransactionServiceCommitRequest); ok {
+		b := data.MaterializeToBuffer(mem.DefaultBufferPool())
+		defer b.Free()
+		return new(codec.TransactionDecoder).Decode(b.ReadOnlyData(), request)
 	}
 	return c.CodecV2.Unmarshal(data, v)
 }

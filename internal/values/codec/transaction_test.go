@@ -1,4 +1,4 @@
-package txn
+package codec_test
 
 import (
 	"slices"
@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/internal/values/codec"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -22,7 +23,7 @@ var transfer = encodedCalls(
 	&quernv1.TransactionCall{Kind: "Account", Key: "ann", Method: "Add", Request: []byte("-1")},
 	&quernv1.TransactionCall{Kind: "Account", Key: "bob", Method: "Get", Request: []byte{}, ReadOnly: true})
 
-func FuzzDecode(f *testing.F) {
+func FuzzTransactionDecoder(f *testing.F) {
 	f.Add(encodedCalls(&quernv1.TransactionCall{Kind: "K", Json: "1", Strict: true, Guard: &quernv1.Guard{Lock: "l", Token: 1}}))
 	f.Add(append(slices.Clip(transfer), transfer...))
 	for i := range transfer {
@@ -33,22 +34,24 @@ func FuzzDecode(f *testing.F) {
 			f.Add(damaged)
 		}
 	}
-	var r Request
+	var d codec.TransactionDecoder
+	got := new(quernv1.TransactionServiceCommitRequest)
 	f.Fuzz(func(t *testing.T, encoded []byte) {
 		want := new(quernv1.TransactionServiceCommitRequest)
 		wantErr := proto.Unmarshal(encoded, want)
 		reused := append([]byte{}, encoded...)
-		err := r.Decode(reused)
+		err := d.Decode(reused, got)
 		clear(reused)
-		if (err == nil) != (wantErr == nil) || (err == nil && !proto.Equal(&r.Message, want)) {
-			t.Errorf("got %v, %v; want %v, %v", &r.Message, err, want, wantErr)
+		if (err == nil) != (wantErr == nil) || (err == nil && !proto.Equal(got, want)) {
+			t.Errorf("got %v, %v; want %v, %v", got, err, want, wantErr)
 		}
 	})
 }
 
-func TestDecodeAllocatesOnce(t *testing.T) {
-	var r Request
-	if n := testing.AllocsPerRun(10, func() { _ = r.Decode(transfer) }); n != 1 {
+func TestTransactionDecoderAllocatesOnce(t *testing.T) {
+	var d codec.TransactionDecoder
+	got := new(quernv1.TransactionServiceCommitRequest)
+	if n := testing.AllocsPerRun(10, func() { _ = d.Decode(transfer, got) }); n != 1 {
 		t.Errorf("got %v allocations, want 1", n)
 	}
 }
