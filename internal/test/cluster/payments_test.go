@@ -64,6 +64,7 @@ func (b *bank) crash(node int) {
 // back, and then upgrades all three. Meanwhile, accounts pay each other with
 // messages. With every mix of versions, each acknowledged payment must arrive once and in order.
 // Vaults exchange coins in transactions too, and an index and a follower of changes must agree with them.
+// Guests pay in transactions and are purged, and each of their retries must get its first result or PURGED.
 // The runs and jobs that one mix has begun must finish under the next, and crowded locks must keep their crowds.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
@@ -78,9 +79,11 @@ func upgradeAndRollBack(t *testing.T, s setting) {
 	t.Parallel()
 	b := newBank(t, s, releasedBank)
 	v := b.startTellers()
+	paying := b.startWaiters()
 	begun := beginLoans(t, b.client, "first")
 	crowded := b.gatherCrowds()
 	b.awaitPayments(1000)
+	paying.audit()
 	for i, step := range []struct {
 		node    int
 		program string
@@ -106,6 +109,7 @@ func upgradeAndRollBack(t *testing.T, s setting) {
 		t.Logf("n%d runs %s; acked=%d retries=%d", step.node, step.program, b.total(), b.retries.Load())
 		b.audit()
 		v.audit()
+		paying.audit()
 		crowded.audit()
 		begun.finish()
 		begun = beginLoans(t, b.client, fmt.Sprint("step-", i))
@@ -114,6 +118,7 @@ func upgradeAndRollBack(t *testing.T, s setting) {
 	b.stopPayers()
 	b.audit()
 	v.close()
+	paying.close()
 	crowded.disperse()
 	begun.finish()
 }

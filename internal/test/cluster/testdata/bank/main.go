@@ -7,4 +7,6 @@ import (
 	"github.com/quern-io/quern/serve"
 )
 
-func main() { serve.Main(append(ledger.Loans(), ledger.Kind, ledger.Vaults, ledger.Peers)...) }
+func main() {
+	serve.Main(append(ledger.Loans(), ledger.Kind, ledger.Vaults, ledger.Purses, ledger.Peers)...)
+}
