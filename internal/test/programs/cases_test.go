@@ -102,6 +102,29 @@ func TestAPurgeOvertakesARefusal(t *testing.T) {
 	}
 }
 
+// TestVerdicts puts off a transaction whose steps have every verdict, with its grains at home, held and borrowed.
+func TestVerdicts(t *testing.T) {
+	add, putOff := spec.Action{Op: spec.Add, N: 1}, spec.Action{Op: spec.PutOff, N: 1}
+	var commands []*command
+	for _, home := range keys {
+		for _, batched := range []bool{false, true} {
+			for _, last := range []spec.Op{spec.PutOff, spec.Fail} {
+				refused := transactionOf(home,
+					stepOn("a", spec.Write, add), stepOn("a", spec.Write, putOff), stepOn("a", spec.Read),
+					stepOn("b", spec.Write, add), stepOn("b", spec.Read, spec.Action{Op: spec.Require, N: 2}),
+					stepOn("c", spec.Write, spec.Action{Op: spec.Put, Value: 5}), stepOn("d", spec.Write, spec.Action{Op: last, N: 1}))
+				commands = append(commands, &command{verb: send, calls: []*spec.Call{refused}, batched: batched})
+			}
+		}
+	}
+	for _, s := range []setup{{nodes: 1, shards: 1}, {nodes: 1, shards: 4, joints: true}, {nodes: 3, shards: 4}} {
+		p := &program{setup: s, commands: commands}
+		if _, err := run(t, p, silent); err != nil {
+			t.Errorf("%v\n\n%v", p, err)
+		}
+	}
+}
+
 // lastScript is the ID of the latest script of a case.
 var lastScript int
 

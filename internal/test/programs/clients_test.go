@@ -139,7 +139,12 @@ func (r *runner) send(c *command) error {
 		}
 	}
 	var batch []request
+	alone := len(c.calls) == 1 && !r.holding && c.mishap == mishap{}
 	for _, call := range c.calls {
+		if alone && call.Home != "" {
+			call = new(*call) // another command may repeat the call
+			call.Alone = true
+		}
 		q := r.announce(call)
 		switch {
 		case !c.batched || !suitsClient(call):

@@ -273,7 +273,11 @@ func (g *generator) clientCall() *spec.Call {
 	case len(g.keyed) > 0 && g.oneIn(30):
 		return g.reuseKey(oneOf(g, g.keyed...))
 	case g.oneIn(3):
-		return g.identify(g.transaction(g.keys, g.oneIn(8)))
+		c := g.transaction(g.keys, g.oneIn(8))
+		if script := c.Steps[0].Script; len(c.Steps) > 1 && script.ID%5 == 0 { // the other steps get verdicts
+			script.Actions = append(script.Actions, spec.Action{Op: spec.PutOff, N: g.hour + 1})
+		}
+		return g.identify(c)
 	}
 	method := oneOf(g, spec.Write, spec.Write, spec.Write, spec.Write, spec.Slow, spec.Slow, spec.Read)
 	if g.oneIn(50) {

@@ -441,7 +441,11 @@ func transact(ctx context.Context, to handles.Invoker, c *spec.Call, guard *hand
 			replies = append(replies, writes[s.Method].In(txn, s.To, *s.Script))
 		}
 	}
-	if err := txn.Commit(ctx); err != nil {
+	err = txn.Commit(ctx)
+	if c.Alone && errors.Is(err, notNow) {
+		return answer{}, verdictsError{err, verdictsOf(replies, err)}
+	}
+	if err != nil {
 		return answer{}, err
 	}
 	for _, r := range replies {
@@ -452,6 +456,32 @@ func transact(ctx context.Context, to handles.Invoker, c *spec.Call, guard *hand
 		all.Text += out.Text
 	}
 	return all, nil
+}
+
+// A verdictsError is the refusal of a transaction, together with the verdicts of its steps.
+type verdictsError struct {
+	error
+
+	verdicts []spec.Reply
+}
+
+func (e verdictsError) Unwrap() error { return e.error }
+
+// verdictsOf returns the model's form of the verdicts of a transaction that has been refused.
+func verdictsOf(replies []grains.Reply[answer], refused error) (verdicts []spec.Reply) {
+	for _, r := range replies {
+		verdict := spec.Allowed
+		switch err := r.Verdict(); {
+		case err == refused: //nolint:errorlint // a step's own refusal may have the same name
+			verdict = spec.NotRun
+		case errors.Is(err, failure.HandlerFailed): // a verdict has no message
+			verdict = spec.Failed
+		case err != nil:
+			verdict = replyOf(answer{}, err)
+		}
+		verdicts = append(verdicts, verdict)
+	}
+	return verdicts
 }
 
 // retryPause is the time between two tries of a call.
@@ -477,6 +507,9 @@ func replyOf(out answer, err error) spec.Reply {
 	case err == nil:
 		return out.Text
 	case errors.Is(err, notNow) && e.RetryAfter == spec.Delay:
+		if all, ok := errors.AsType[verdictsError](err); ok {
+			return spec.NotNowWith(all.verdicts)
+		}
 		return spec.NotNow
 	case errors.Is(err, refusal):
 		return spec.Refused

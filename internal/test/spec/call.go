@@ -175,8 +175,10 @@ func (w *world) invoke(in invocation) Reply {
 	var drafts []*draft
 	var replies Reply
 	var failures []failure
+	verdicts := make([]Reply, len(in.Steps))
 	for i, s := range in.Steps {
 		if slices.ContainsFunc(failures, func(f failure) bool { return f.key == s.To }) {
+			verdicts[i] = NotRun
 			continue
 		}
 		at := slices.IndexFunc(drafts, func(d *draft) bool { return d.key == s.To })
@@ -190,7 +192,9 @@ func (w *world) invoke(in invocation) Reply {
 			d = &draft{grain: d.clone(), world: w, key: s.To}
 		}
 		reply, ok := t.run(d, s.Script)
+		verdicts[i] = Allowed
 		if !ok {
+			verdicts[i] = reply
 			failures = append(failures, failure{s.To, reply})
 		}
 		replies += reply
@@ -200,12 +204,35 @@ func (w *world) invoke(in invocation) Reply {
 		return replies
 	}
 
-	// If several steps would fail, the transaction reports any one of them.
+	if in.Alone && w.putsOff(in.Steps, failures, verdicts) {
+		return NotNowWith(verdicts)
+	}
+
+	// Otherwise, if several steps would fail, the transaction reports any one of them.
 	for len(failures) > 1 && w.either() {
 		failures = failures[1:]
 	}
 	w.reject(in, failures[0])
 	return failures[0].reply
+}
+
+// putsOff reports whether a transaction is refused for now, which it is if the first step that fails says so. The other
+// grains then still run their steps, and each step has a verdict. But a grain that is asked for a hold gives no
+// verdicts if one of its handlers fails, and the transaction may then report that failure. This changes verdicts.
+func (w *world) putsOff(steps []Step, failures []failure, verdicts []Reply) bool {
+	var heard []failure
+	for _, f := range failures {
+		if f.reply != Failed || w.either() {
+			heard = append(heard, f)
+			continue
+		}
+		for i, s := range steps {
+			if s.To == f.key {
+				verdicts[i] = NotRun
+			}
+		}
+	}
+	return len(heard) > 0 && heard[0].reply == NotNow && (len(heard) == len(failures) || w.either())
 }
 
 // A failure is the error of a step on the grain with the given key.

@@ -113,6 +113,9 @@ type Call struct {
 	// Only the calls of clients have an IdempotencyKey or a User.
 	IdempotencyKey string `json:",omitempty"`
 	User           string `json:",omitempty"`
+	// Alone is set if a client's transaction meets no other call, no hold and no fault. Only then are its verdicts
+	// certain, because a refused transaction skips a grain that is taken, and may ask the others at different times.
+	Alone bool `json:"-"`
 }
 
 // A Step is the call of a method on the grain with the key To.
@@ -144,6 +147,15 @@ const (
 	// Replayed is the failure of a task that says that its retries get the replay of a refusal.
 	Replayed Reply = "HANDLER_FAILED after a replay"
 )
+
+// The verdict of a step is one of these, or the step's own error.
+const (
+	Allowed Reply = "passed"
+	NotRun  Reply = "not run"
+)
+
+// NotNowWith returns the reply of a transaction that runs alone and is refused for now, given the verdicts of its steps.
+func NotNowWith(verdicts []Reply) Reply { return Reply(fmt.Sprintf("%s %q", NotNow, verdicts)) }
 
 // Saw returns the reply of a handler that has seen the given things.
 func Saw(seen []string) Reply { return Reply("(" + strings.Join(seen, ", ") + ")") }
