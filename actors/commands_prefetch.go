@@ -5,6 +5,7 @@ import (
 	"unsafe"
 
 	"github.com/quern-io/quern/actors/internal/idempotency"
+	"github.com/quern-io/quern/actors/internal/resident"
 	"github.com/quern-io/quern/internal/observe/invariants"
 	"github.com/quern-io/quern/internal/sys/prefetch"
 	"github.com/quern-io/quern/internal/wire/op"
@@ -78,16 +79,43 @@ func (f *prefetcher) prefetchResults() {
 			f.links = append(f.links, unsafe.Pointer(h.index.Guess(h.keyHash)))
 		}
 	}
-	prefetch.Follow(f.links, unsafe.Offsetof(grain{}.extra))
-	prefetch.Follow(f.links, unsafe.Offsetof(extra{}.dedup))
-	for _, link := range f.links {
+	followResults(f.links)
+}
+
+// followResults is prefetchResults for the addresses of some grains, which may be nil. It overwrites them.
+func followResults(links []unsafe.Pointer) {
+	prefetch.Follow(links, unsafe.Offsetof(grain{}.extra))
+	prefetch.Follow(links, unsafe.Offsetof(extra{}.dedup))
+	for _, link := range links {
 		if link != nil {
 			(*dedupTable)(link).prefetch()
 		}
 	}
-	prefetch.Follow(f.links, unsafe.Offsetof(dedupTable{}.filter))
-	prefetch.Follow(f.links, idempotency.LayersOffset)
-	prefetch.Lines(f.links...)
+	prefetch.Follow(links, unsafe.Offsetof(dedupTable{}.filter))
+	prefetch.Follow(links, idempotency.LayersOffset)
+	prefetch.Lines(links...)
+}
+
+// prefetch follows the chains to the stored result of a transaction and to its receipts side by side. Its turn
+// would wait for one link after another.
+func (t *transaction) prefetch() {
+	var buffer [16]unsafe.Pointer
+	links := append(buffer[:0], t.homeShard.guessGrain(t.call.kindIndex, t.call.key))
+	for i := range min(len(t.participants), len(buffer)-1) {
+		p := &t.participants[i]
+		links = append(links, p.shard.guessGrain(p.kindIndex, p.id.Key))
+	}
+	for _, link := range links {
+		if g := (*grain)(link); g != nil {
+			prefetch.Lines(prefetch.Pointer(unsafe.Pointer(&g.key)), guessState(g))
+		}
+	}
+	followResults(links)
+}
+
+// guessGrain returns the address of what is probably a grain, or nil. Any goroutine may call it.
+func (s *shard) guessGrain(kindIndex int, key string) unsafe.Pointer {
+	return unsafe.Pointer(s.published.Load().residents.ofKind(kindIndex).grains.Guess(resident.Hash(key)))
 }
 
 func (f *prefetcher) active() bool { return f.sessions || f.grains }

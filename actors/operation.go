@@ -222,6 +222,9 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	if steps != nil && !r.kinds.gathers(index) {
 		c.txn = r.newTransaction(c)
 		c.userCode = c.txn.calls
+		if keyed {
+			c.txn.prefetch()
+		}
 	}
 	if keyed && c.userCode {
 		c.info = c.info.Observable()
