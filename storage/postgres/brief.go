@@ -120,19 +120,23 @@ func (b *brief) seal() {
 	}
 }
 
-// send runs a batch in the next round trip, and reports whether that has succeeded. The batch is not used afterwards.
-func (b *brief) send(ctx context.Context, batch *pgx.Batch) bool {
+// send runs a batch in the next round trip, and does not use it afterwards. It returns errMustRepeat if the snapshot has failed,
+// and the context's error if the batch has not been taken.
+func (b *brief) send(ctx context.Context, batch *pgx.Batch) error {
 	if ctx.Err() != nil { // the request would end the round trip of the others
-		return false
+		return context.Cause(ctx)
 	}
 	r := &briefRequest{life: ctx, batch: batch, succeeded: make(chan bool, 1)}
 	select {
 	case b.requests <- r:
-		return <-r.succeeded
+		if <-r.succeeded {
+			return nil
+		}
 	case <-b.ended:
 	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
-	return false
+	return errMustRepeat
 }
 
 func (b *brief) run() {

@@ -173,6 +173,25 @@ func TestSharedSnapshotOutlastsACanceledCaller(t *testing.T) {
 	r.wantEnd(other, 1, nil)
 }
 
+func TestBriefSnapshotOutlastsACanceledRead(t *testing.T) {
+	t.Parallel()
+	r := newBriefRig(t)
+	c := r.join(t.Context(), true)
+	r.wantSeen(c, "1")
+	c.steps <- func(ctx context.Context) error {
+		ctx, cancel := context.WithCancel(ctx)
+		cancel()
+		_, err := r.read(ctx)
+		return err
+	}
+	if err := <-c.stepped; !errors.Is(err, context.Canceled) {
+		t.Errorf("the canceled read has got %v", err)
+	}
+	r.write()
+	r.wantSeen(c, "1")
+	r.wantEnd(c, 1, nil)
+}
+
 func TestCancellationDuringASlowRoundTrip(t *testing.T) {
 	t.Parallel()
 	r := newBriefRig(t)

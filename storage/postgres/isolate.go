@@ -37,7 +37,7 @@ type readTransaction struct {
 	brief *brief
 
 	mu sync.Mutex
-	// begun is set once a read of the brief snapshot has succeeded, and void once one has failed.
+	// begun is set once a read of the brief snapshot has succeeded, and void once a read has found that snapshot broken.
 	begun, void bool
 }
 
@@ -223,12 +223,10 @@ func (t *readTransaction) send(ctx context.Context, b *pgx.Batch) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.brief != nil {
-		t.void = t.void || !t.brief.send(ctx, b)
-		if t.void {
-			return errMustRepeat
-		}
-		t.begun = true
-		return nil
+		err := t.brief.send(ctx, b)
+		t.begun = t.begun || err == nil
+		t.void = t.void || errors.Is(err, errMustRepeat)
+		return err
 	}
 	bounded, cancel := context.WithTimeout(ctx, t.store.options.Timeout)
 	defer cancel()
