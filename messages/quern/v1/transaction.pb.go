@@ -782,7 +782,7 @@ type TransactionCall struct {
 	Key  string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// The name of the method, such as Deposit.
 	Method string `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
-	// The method's request as JSON text. Empty means the zero value.
+	// The method's request as JSON text. It may be empty only if the request is an empty struct.
 	Json string `protobuf:"bytes,4,opt,name=json,proto3" json:"json,omitempty"`
 	// Replaces `json` with the request in the kind's native format.
 	Request []byte `protobuf:"bytes,5,opt,name=request,proto3,oneof" json:"request,omitempty"`
