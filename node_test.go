@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -41,6 +42,40 @@ func TestBlockedLoggerStopsNothing(t *testing.T) {
 		}
 		if _, err := unread.Read(make([]byte, 1)); err != nil {
 			t.Errorf("the node has logged nothing: %v", err)
+		}
+	})
+}
+
+// The loops over pages retry STOPPING, because a client may then reach another node.
+func TestQueriesOfAClosedNodeFailAtOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		type order struct{ Cents int64 }
+		byCents := grains.NewIndex[order, int64]("Order", "ByCents")
+		orders := grains.New("Order",
+			grains.OnRead(grains.Read[struct{}, int64]("Order", "Cents"), func(o *order, _ *grains.View, _ struct{}) (int64, error) { return o.Cents, nil }),
+			grains.OnIndex(byCents, func(o *order) []int64 { return []int64{o.Cents} }))
+		n, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Kinds: []*grains.Kind{orders}, Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := n.Close(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		began := time.Now()
+		_, _, page := byCents.Page(t.Context(), n, grains.Range[int64]{}, 10)
+		_, total := byCents.Count(t.Context(), n)
+		var list error
+		for _, err := range handles.Keys(t.Context(), n, "Order", handles.KeyOptions{}) {
+			list = err
+		}
+		for _, err := range []error{page, total, list} {
+			if !errors.Is(err, failure.Stopping) {
+				t.Errorf("got %v, want STOPPING", err)
+			}
+		}
+		if took := time.Since(began); took > 0 {
+			t.Errorf("the queries have taken %v", took)
 		}
 	})
 }

@@ -15,8 +15,8 @@ import (
 // retryTimeout is how long a page is retried while it is temporarily unavailable.
 const retryTimeout = 30 * time.Second
 
-// ErrClosed is the cause of a read that has failed because its client is closed. No retry can help, whatever the failure's reason.
-var ErrClosed = errors.New("paging: the client is closed")
+// ErrClosed is the cause of a read that has failed because its client or its embedded node is closed. No retry can help, whatever the failure's reason.
+var ErrClosed = errors.New("paging: the client or the node is closed")
 
 // Pages yields all pages in order, and stops after an error. The given function takes a cursor,
 // and returns the page that follows the cursor, together with the next cursor. After the last

@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/paging"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -100,6 +101,9 @@ func New(cfg Config) *Inspector {
 	return ins
 }
 
+// errStopping is host.ErrStopping with a cause that only callers in this process see. They have no other node to try.
+var errStopping = failure.Wrap(paging.ErrClosed, failure.Stopping, "%s", host.ErrStopping.Message).After(host.ErrStopping.RetryAfter)
+
 // prepareScan waits until a scan will see every write that has been acknowledged, and returns the
 // context for the scan's reads. No wait is needed with a durable store, unless it reads from a replica.
 // Nor is a wait needed if the records are read from the shards' owners, because an owner commits
@@ -108,7 +112,7 @@ func (ins *Inspector) prepareScan(ctx context.Context) (context.Context, error) 
 	replica, lags := ins.store.(storage.Lagging)
 	switch {
 	case ins.node.Stopping():
-		return nil, host.ErrStopping
+		return nil, errStopping
 	case lags:
 		caughtUp, err := replica.CatchUp(ctx)
 		return caughtUp, scanError(ctx, err)
