@@ -153,7 +153,27 @@ func (r *Runtime) queueForAll(wanted []*shard) error {
 
 	r.borrower <- struct{}{}
 	until := time.Now().Add(timeout)
-	got := 0
+	// A goroutine that has no shard yet cannot cause a deadlock. So if the first shard stays busy, the next goroutine need not wait for it.
+	yield := time.AfterFunc(shortBorrowTimeout, func() { <-r.borrower })
+	hasFirst := wanted[0].box.borrow(until, r.life.ctx.Done())
+	switch yielded := !yield.Stop(); {
+	case !hasFirst:
+		if !yielded {
+			<-r.borrower
+		}
+		return errNoJoint
+	case !yielded:
+		return r.borrowRest(wanted, 1, until)
+	case enterAll(wanted[1:]) == nil:
+		return nil
+	}
+	wanted[0].giveBack()
+	r.borrower <- struct{}{}
+	return r.borrowRest(wanted, 0, time.Now().Add(timeout))
+}
+
+// borrowRest ends queueForAll for a goroutine that has its place in r.borrower, and the given number of shards.
+func (r *Runtime) borrowRest(wanted []*shard, got int, until time.Time) error {
 	for got < len(wanted) && wanted[got].box.borrow(until, r.life.ctx.Done()) {
 		got++
 	}

@@ -141,6 +141,32 @@ func TestCheapTransactionsPassCostlyOnesInTheirBatch(t *testing.T) {
 	}
 }
 
+// A node lets one transaction at a time queue for busy shards.
+func TestWaitForAStalledShardDelaysNoOtherWait(t *testing.T) {
+	bubble.Run(t, deployed(true, []*grains.Kind{troublemakers()}), func(t *testing.T, r *rig) {
+		dan := keyIn(3, 0)
+		r.want(balance, map[string]int{ann: 0, bob: 0, cat: 0, dan: 0})
+		submit := func(home string, steps func(*handles.Txn)) *batch {
+			b := new(batch)
+			b.add(t, home, steps)
+			b.submit(r)
+			bubble.Pass(time.Millisecond)
+			return b
+		}
+		bubble.Pass(time.Millisecond)
+		stalled := submit(ann, func(txn *handles.Txn) { stall.In(txn, bob, 150*time.Millisecond) })
+		waiting := submit(ann, func(txn *handles.Txn) { add.In(txn, bob, 1) })
+		submit(cat, func(txn *handles.Txn) { stall.In(txn, dan, 2*time.Millisecond) })
+		began := time.Now()
+		submit(cat, func(txn *handles.Txn) { add.In(txn, dan, 1) }).wantReplies(t, 0, 1)
+		if waited := time.Since(began); waited > 30*time.Millisecond {
+			t.Errorf("the transaction of the other shards has taken %v", waited)
+		}
+		stalled.wantReplies(t, 0, 1)
+		<-waiting.finished[0] // it may leave its batch, because the node then knows of a costly handler
+	})
+}
+
 func TestKnownCostlyTransactionsLeaveTheirBatch(t *testing.T) {
 	const took = 2 * time.Millisecond
 	withMills(t, took, func(r *rig) {
