@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"syscall"
 	"time"
 )
@@ -127,6 +128,11 @@ func (c *conn) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	if c.peer.closed && c.hears() && !now.Before(c.peer.closeSeenAt) {
+		// As in TCP, the peer's reset also ends a read that waits for a late or lost segment.
+		if slices.ContainsFunc(c.incoming, func(s segment) bool { return s.lost || s.arrives.After(now) }) {
+			c.reset()
+			c.signal()
+		}
 		return 0, c.failure("write", syscall.EPIPE)
 	}
 	if len(p) > 0 {

@@ -134,3 +134,41 @@ func TestPauseAndKill(t *testing.T) {
 		}
 	})
 }
+
+// gRPC retries without a pause from a failed write until its reader fails too. Meanwhile, a bubble's clock would stand still.
+func TestReadEndsOnceAWriteHasFailed(t *testing.T) {
+	t.Parallel()
+	for name, withhold := range map[string]func(pair){
+		"lost": func(p pair) {
+			p.LoseLarge(serverIP, clientIP, 1)
+			_, _ = io.WriteString(p.far, "large")
+		},
+		"late": func(p pair) {
+			defer p.Delay(serverIP, clientIP, time.Minute)()
+			_, _ = io.WriteString(p.far, "slow")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				p := connect(t)
+				defer p.near.Close()
+				withhold(p)
+				p.server.Kill()
+				read := make(chan error, 1)
+				go func() {
+					_, err := io.ReadAll(p.near)
+					read <- err
+				}()
+				time.Sleep(time.Second)
+				if _, err := io.WriteString(p.near, "b"); !errors.Is(err, syscall.EPIPE) {
+					t.Fatalf("write to a killed process: %v", err)
+				}
+				failed := time.Now()
+				if err := <-read; !errors.Is(err, syscall.ECONNRESET) || time.Since(failed) > 0 {
+					t.Errorf("the read ended after %v with %v", time.Since(failed), err)
+				}
+			})
+		})
+	}
+}
