@@ -12,8 +12,8 @@ import (
 // A deciding turn borrows the shards of its participants (see transactions_joint.go), but a turn must not block. If
 // it cannot have a shard or a grain at once, the transaction is suspended, and a borrowWait waits on its behalf:
 //
-//   - If a shard is busy, a goroutine queues for the shards one after another, and keeps each that it gets. A node
-//     has only one such goroutine at a time. No other goroutine waits for a shard while it runs one, so there is no deadlock.
+//   - If a shard is busy, a goroutine queues for the shards one after another, and keeps each that it gets. Only
+//     the goroutine that has Runtime.borrower may wait for a shard while it runs another, so there is no deadlock.
 //   - If a grain is not ready, a work waits in the grain's shard, in the same queues as any call. When its
 //     turn comes, it keeps that shard, so that nothing can take the grain first.
 //
