@@ -100,10 +100,10 @@ func TestHangingGrainsBlockTheirNeighborsOnce(t *testing.T) {
 	operate(t, n, "grain", "resume")
 
 	operate(t, n, "grain", "block", "Hanger/Charge")
+	p.Kill() // also waits for the rest of the output
 	if !regexp.MustCompile(`audit.*command\W+block\W.*method\W+Charge`).MatchString(p.Stderr()) {
 		t.Error("the audit trail lacks the block")
 	}
-	p.Kill()
 	p, n = serveHangers(t, data)
 	c = dial(t, n.GRPC)
 	if _, err := charge.Call(t.Context(), c, "waits1", 1); !errors.Is(err, failure.Denied) {
