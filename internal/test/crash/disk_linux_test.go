@@ -158,10 +158,10 @@ func checkReadsGoOn(t *testing.T, l *load) {
 	}
 }
 
-// fill writes to a file until the disk is completely full.
+// fill appends to a file until the disk is completely full.
 func fill(t *testing.T, path string) {
 	t.Helper()
-	f, err := os.Create(path)
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -233,9 +233,9 @@ func TestOneFullDiskOfThreeIsNamed(t *testing.T) {
 		s := startOnSmallDisks(t, 3)
 		const sick = 2
 		stall := func() {
-			fill(t, s.filler(sick))
-			s.await(succeeds, "map", "put", "bulk/0", "more")
 			s.await(func(out string, err error) bool {
+				fill(t, s.filler(sick)) // in each round, because a checkpoint can give space back
+				s.await(succeeds, "map", "put", "bulk/0", "more")
 				return err != nil && strings.Contains(out, "the disk is full: the node has stopped") && !strings.Contains(out, "not responding")
 			}, "top", "--check")
 		}
