@@ -48,6 +48,7 @@ type testCluster struct {
 	rate     int   // see setting.rate
 	away     int   // the node that is down, or 0
 	gone     []int // further nodes that are down
+	returned []int // the nodes that have returned from a fault, the latest last
 	store    string
 	onLeader bool             // see setting.onLeader
 	readers  []*client.Client // indexed by node-1
@@ -357,6 +358,7 @@ func (w *testCluster) run(t *testing.T, e event) {
 	e.do(w, &o)
 	if o.back != 0 {
 		w.await(o.back, o.since)
+		w.returned = append(w.returned, o.back)
 	}
 	if w.consul != nil || w.servers != nil {
 		w.settle()
@@ -505,6 +507,17 @@ func (w *testCluster) read() map[uint32]int64 {
 
 // any returns a random node.
 func (w *testCluster) any() int { return 1 + w.chance.IntN(w.nodes) }
+
+// steady returns a random node that was not among the last to return from a fault. If one of those dropped out
+// again, it would be on probation, and serve only after 15 s or more.
+func (w *testCluster) steady() int {
+	recent := w.returned[max(0, len(w.returned)-(w.nodes-1)):]
+	for {
+		if node := w.any(); !slices.Contains(recent, node) {
+			return node
+		}
+	}
+}
 
 // leader returns the node whose side has the leading Consul server.
 func (w *testCluster) leader() int {

@@ -142,7 +142,7 @@ func killWithoutConsul(w *testCluster, o *observed) {
 }
 
 func cutFromEverything(w *testCluster, o *observed) {
-	node := w.any()
+	node := w.steady()
 	o.apart = node
 	w.cut(node, clusterproc.Everything)
 	w.outlast(node)
@@ -253,7 +253,7 @@ func killAndRestart(w *testCluster, o *observed) {
 
 // stop freezes a node's process for the duration of a fault.
 func stop(w *testCluster, o *observed) {
-	node := w.any()
+	node := w.steady()
 	o.apart = node
 	w.check(w.cluster.Node(node).Signal(syscall.SIGSTOP))
 	w.t.Logf("n%d is stopped for %v", node, fault)
