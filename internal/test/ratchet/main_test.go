@@ -41,7 +41,7 @@ func TestVerdict(t *testing.T) {
 func TestParseProfile(t *testing.T) {
 	t.Parallel()
 	const functions = "events: Ir\n\nfn=main.a\n0 5\ncfn=main.b[struct { N int }]\ncalls=2 0\n0 30\n0 1\n\nfn=main.b[struct { N int }]\n0 30\n\n"
-	got, err := parseProfile(functions + "totals: 36\n")
+	got, err := parseProfile(functions + "fn=runtime.typeAssert\n0 4\n\ntotals: 40\n")
 	if want := (profile{"main.a": 6, "main.b[struct { N int }]": 30}); err != nil || !maps.Equal(got, want) {
 		t.Errorf("got %v, %v, want %v", got, err, want)
 	}

@@ -12,7 +12,11 @@ import (
 // profile has the instructions of each function in one round, without those of its callees.
 type profile map[string]int64
 
-// parseProfile reads a dump of callgrind, whose names and positions must not be compressed.
+// typeLookups run until Go has cached the result of a type assertion or a type switch. It does that at random, after
+// thousands of lookups, so they vary between runs by 1 % of a call. A node that has warmed up does not need them.
+var typeLookups = []string{"runtime.typeAssert", "runtime.interfaceSwitch", "runtime.getitab", "runtime.(*itabTableType).find"}
+
+// parseProfile reads a dump of callgrind, whose names and positions must not be compressed. It omits typeLookups.
 func parseProfile(dump string) (profile, error) {
 	p := make(profile)
 	var function, previous, totals string
@@ -35,6 +39,9 @@ func parseProfile(dump string) (profile, error) {
 	}
 	if sum := p.total(); sum == 0 || strconv.FormatInt(sum, 10) != totals {
 		return nil, fmt.Errorf("the functions in callgrind's dump have %d instructions, and its total is %q", sum, totals)
+	}
+	for _, function := range typeLookups {
+		delete(p, function)
 	}
 	return p, nil
 }
