@@ -45,6 +45,15 @@ func TestCases(t *testing.T) {
 			gate:   refuseEnds,
 			during: []*command{{verb: export}},
 		}},
+		"a follower learns of an expiry only after a hold has ended": {
+			sendTo("b", spec.Write, spec.Action{Op: spec.Expire, N: 3}),
+			{
+				verb:   hold,
+				calls:  []*spec.Call{transactionOf("c", stepOn("b", spec.Write))},
+				gate:   refuseEnds,
+				during: []*command{{verb: wait, hours: 3}, {verb: ask, query: spec.Query{Source: spec.Changes}}},
+			},
+		},
 		"a slow handler can refuse after the result of its write has been purged": {
 			refusesLater,
 			{verb: erase, key: "b"},

@@ -24,8 +24,12 @@ func (w *world) isDue(key string) bool {
 func (w *world) expireGrain(key string) {
 	d := w.draft(key)
 	spared := slices.DeleteFunc(d.scheduled, func(m message) bool { return m.to == key && !m.task })
+	state := d.state
 	d.delete()
 	d.scheduled = spared
+	if w.faulty {
+		d.lingers, d.lastState = true, state
+	}
 	w.commit(d)
 }
 

@@ -76,6 +76,12 @@ func (m *Model) Settle() error {
 	m.change(func(w *world) {
 		w.faulty = false
 		w.rolling = false
+		for key, g := range w.grains {
+			if g.lingers {
+				g = w.edit(key)
+				g.lingers, g.lastState = false, State{}
+			}
+		}
 	})
 	return err
 }

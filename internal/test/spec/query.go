@@ -75,6 +75,10 @@ func (w *world) listing(q Query, key string) Reply {
 		return InvalidField
 	case q.Release > w.release && indexed:
 		return StateTooNew
+	case g.lingers && !g.exists && q.Source == Totals && w.either():
+		return Counted(IndexValues(g.lastState)...)
+	case g.lingers && !g.exists && q.Source == Changes && w.either():
+		return Listed(g.lastState)
 	case !w.exists(g):
 		return Absent
 	case q.Source == Totals:

@@ -225,6 +225,7 @@ func (d *draft) delete() {
 	d.exists = false
 	d.hadData = false
 	d.expires = 0
+	d.lingers, d.lastState = false, State{}
 	clear(d.table)
 	d.usedTable = false
 	d.feed = nil

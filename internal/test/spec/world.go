@@ -44,6 +44,10 @@ type grain struct {
 	hadData bool
 	// expires is as in a View.
 	expires int
+	// lingers is set if the grain has expired during the current faults, which can delay its deletion. Until then,
+	// totals and followers can see lastState.
+	lingers   bool
+	lastState State
 
 	table map[int]int
 	feed  []Entry
@@ -72,7 +76,7 @@ type event func(*world)
 
 // events returns all that can happen next. The world has settled if there is nothing.
 func (w *world) events() (all []event) {
-	// Nobody can tell when a grain that is due is really deleted, so that comes before all else, also during a pause.
+	// No call can tell when a grain that is due is really deleted, so that comes before all else, also during a pause.
 	for key := range w.grains {
 		if w.isDue(key) && !w.busy(key) {
 			all = append(all, func(w *world) { w.expireGrain(key) })
