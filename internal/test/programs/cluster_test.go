@@ -54,6 +54,8 @@ type cluster struct {
 	hops *atomic.Int64
 	// fetches is like hops for the fetches of transactions.
 	fetches *atomic.Int64
+	// kills counts the kills of processes.
+	kills *atomic.Int64
 }
 
 // A process is one run of a node.
@@ -73,6 +75,7 @@ func (c *cluster) start(i int) error {
 	life, end := context.WithCancel(context.Background())
 	p := &process{Process: c.machines.NewProcess(strings.TrimSuffix(addressOf(i), ":7411")), life: life}
 	p.kill = func() {
+		c.kills.Add(1)
 		end()
 		p.Disconnect()
 	}

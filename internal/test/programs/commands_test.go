@@ -107,6 +107,7 @@ func (r *runner) open(s setup, st *store) error {
 		listens:  r.listens,
 		closing:  &r.goroutines,
 		hops:     &r.hops,
+		kills:    &r.locks.kills,
 		fetches:  &r.fetches,
 	}
 	r.cluster.Store(c)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -21,6 +22,7 @@ const maxLockedJobs = 12
 type lockedRuns struct {
 	mu     sync.Mutex
 	latest map[string]*lockedRun
+	kills  atomic.Int64 // see cluster.kills
 }
 
 // lockedRun is one run of a job. Its methods do nothing if it is nil.
@@ -28,6 +30,7 @@ type lockedRun struct {
 	turn    jobTurn
 	guard   handles.Guard
 	earlier *lockedRun // may be nil
+	kills   int64      // the number of kills before the run
 	// wrong describes the first thing that the earlier run could still do.
 	wrong string
 }
@@ -39,6 +42,7 @@ func (all *lockedRuns) begin(t jobTurn, script *spec.Script) (*lockedRun, error)
 	if !script.Locked || !all.admit(t.ID()) {
 		return nil, nil
 	}
+	kills := all.kills.Load()
 	lock := handles.NewLock(t, t.ID())
 	grant, err := lock.Grant(t, lockOptions)
 	for isTransient(err) && t.Err() == nil {
@@ -48,7 +52,7 @@ func (all *lockedRuns) begin(t jobTurn, script *spec.Script) (*lockedRun, error)
 	if err != nil {
 		return nil, err
 	}
-	run := &lockedRun{turn: t, guard: handles.Guard{Lock: lock.Key(), Token: grant.Token}}
+	run := &lockedRun{turn: t, guard: handles.Guard{Lock: lock.Key(), Token: grant.Token}, kills: kills}
 	all.mu.Lock()
 	run.earlier = all.latest[t.ID()]
 	all.latest[t.ID()] = run
@@ -60,8 +64,11 @@ func (all *lockedRuns) begin(t jobTurn, script *spec.Script) (*lockedRun, error)
 	if earlier := run.earlier; earlier != nil {
 		run.expect("renew", lock.Renew(t, earlier.guard.Token, time.Hour), failure.NotHolder)
 		run.expect("release", lock.Release(t, earlier.guard.Token), failure.NotHolder)
-		_, err := handles.NewLock(earlier.turn, lock.Key()).Grant(t, lockOptions)
-		run.expect("regain the lock", err, failure.FencedToken)
+		// This call goes to the earlier run's node. Unlike a real process, a killed one answers from its memory while it closes.
+		if earlier.kills == all.kills.Load() {
+			_, err := handles.NewLock(earlier.turn, lock.Key()).Grant(t, lockOptions)
+			run.expect("regain the lock", err, failure.FencedToken)
+		}
 	}
 	return run, nil
 }
