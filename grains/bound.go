@@ -38,7 +38,7 @@ func (b *boundHandler) Apply(of kind.State, t *kind.Turn, request []byte, reply 
 	s, _ := of.(*state)
 	h := b.handler
 	t.Finished = s.sharedState.release
-	if err := s.prepare(t, h, nil); err != nil {
+	if err := s.prepare(t, h); err != nil {
 		if errors.Is(err, kind.ErrContained) {
 			err = kind.ErrDeferred
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/plan"
+	"github.com/quern-io/quern/internal/values/shape"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -208,6 +209,11 @@ func (m *method) accept(s *state, q *command, in unsafe.Pointer, as encoding, is
 		rules = plan.Lenient
 	}
 	complete, err := m.request.decodeRequest(q.GetRequest(), in, as, rules)
+	if rules == plan.Lenient && (err != nil || !complete) { // an unknown member also explains an error
+		if tooNew := m.checkMessage(q, shape.Request, s.sharedState.dropped); tooNew != nil {
+			return tooNew
+		}
+	}
 	switch {
 	case err != nil:
 		return m.undecodable(q, as, err)
