@@ -139,7 +139,7 @@ func (m *turnMeter) endRun(err error) {
 	slow := run.series.Slow || m.call.finished
 	m.shard.rt.overload.Ran(run.series.KindIndex, took, run.weight, slow)
 	if m.shard.turnArg.Message && !slow {
-		m.shard.rt.overload.RanMessage(run.series.KindIndex, took)
+		m.shard.rt.overload.RanMessage(run.series.KindIndex, took, run.weight)
 	}
 	if run.series.Source == telemetry.SourceCall {
 		m.call.awaitReply(telemetry.TimedRun{Series: run.series, Weight: run.weight})

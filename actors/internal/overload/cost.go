@@ -36,8 +36,9 @@ type cost struct {
 	// messages that are rare.
 	messageMean atomic.Int64
 
-	mu                  sync.Mutex
-	runs, seconds, long float64
+	mu                       sync.Mutex
+	runs, seconds, long      float64
+	messages, messageSeconds float64 // the sums behind messageMean
 	// interruptions is the part of long that interruptions could explain. It is ignored while fullSpeed is set.
 	interruptions float64
 	fullSpeed     bool
@@ -56,6 +57,17 @@ func (c *cost) add(took time.Duration, weight float64) (change int32) {
 		c.interruptions += float64(took) / float64(interruptionInterval)
 	}
 	return c.judge()
+}
+
+// addMessage is like add for messageMean. The weights keep a rare method, whose runs are all timed, from deciding for its kind.
+func (c *cost) addMessage(took time.Duration, weight float64) {
+	const samples = 16
+	const kept = 1 - 1.0/samples
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.messages = kept*max(c.messages, samples) + weight
+	c.messageSeconds = kept*c.messageSeconds + took.Seconds() + (weight-1)*min(took, 2*costlyRun).Seconds()
+	c.messageMean.Store(int64(c.messageSeconds / c.messages * float64(time.Second)))
 }
 
 // tick ages the figures. The argument comes from Node.measureSpeed. Like add, tick returns 1, -1 or 0.

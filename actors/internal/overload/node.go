@@ -110,12 +110,9 @@ func (n *Node) Ran(kindIndex int, took time.Duration, weight float64, slow bool)
 	n.countCostly(n.costs[kindIndex].add(took, weight))
 }
 
-// RanMessage records the time for which the handler of a message has kept its shard busy.
-func (n *Node) RanMessage(kindIndex int, took time.Duration) {
-	const samples = 16
-	mean := &n.costs[kindIndex].messageMean
-	before := mean.Load()
-	mean.Store(before + (int64(took)-before)/samples) // a concurrent sample may be lost
+// RanMessage records the time for which the handler of a message has kept its shard busy. The run represents the given number of runs.
+func (n *Node) RanMessage(kindIndex int, took time.Duration, weight float64) {
+	n.costs[kindIndex].addMessage(took, weight)
 }
 
 // QuickMessages reports whether a kind handles messages so quickly that their senders' commits can wait for that.
