@@ -22,6 +22,16 @@ func (r *Runtime) useNewForms() bool {
 	return true
 }
 
+// mayStoreParcels is like useNewForms for the records of outboxes. They only save time, so a single node keeps the way back
+// for as long as it does for routes.
+func (r *Runtime) mayStoreParcels() bool {
+	if storage.IsUpgraded(r.store) {
+		return true
+	}
+	last := r.notUpgraded.Load()
+	return last != nil && time.Since(*last) >= r.cfg.Dedup.Retention && r.useNewForms()
+}
+
 // noteVersion records the time if the store is not upgraded.
 func (r *Runtime) noteVersion() {
 	if !storage.IsUpgraded(r.store) {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
@@ -52,6 +54,26 @@ func TestSingleNodeUpgradesItsStoreBeforeTheFirstNewForm(t *testing.T) {
 	if n, err := c.Add(t.Context(), 100); n != 101 || err != nil || !storage.IsUpgraded(store) {
 		t.Fatalf("the next write returned %d, %v, and left version %d", n, err, store.Version())
 	}
+}
+
+func TestMessagesKeepTheWayBackForOneRetention(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := faultstore.WrapAs(memory.NewIn([16]byte{1}, 2), true)
+		store.OfferJoints(false) // so that each message is stored
+		r := newRig(t, store, withInboxes(t), func(cfg *actors.Config) { cfg.Dedup.Retention = time.Minute })
+		keys := r.keysApart(2)
+		for n, want := range []bool{false, true} {
+			if _, err := sendNumbers.Call(t.Context(), r, keys[0], numbers{To: keys[1], First: n, Last: n}); err != nil {
+				t.Fatal(err)
+			}
+			r.expectNumbers(t, keys[1], upTo(n)...)
+			if got := storage.IsUpgraded(store); got != want {
+				t.Errorf("after message %d, the store is upgraded: %t", n, got)
+			}
+			pass(time.Minute)
+		}
+	})
 }
 
 func TestMemberWritesNewFormsOnceItsStoreIsUpgraded(t *testing.T) {

@@ -135,7 +135,7 @@ func (r *Runtime) undelayedRecipient(one *kind.Message) (kind.Address, bool) {
 // askForBacklogs sends an empty delivery to each shard of another node that has not reported its backlogs lately.
 func (dp *dispatcher) askForBacklogs() {
 	for _, shard := range dp.backlogs.Due() {
-		dp.remote.Go(func() { _ = dp.carry(shard, &delivery{origin: shard}) }) // if it keeps failing, the shard's entries expire
+		dp.carry(shard, shard, nil, func(error) {}) // if it keeps failing, the shard's entries expire
 	}
 }
 

@@ -6,8 +6,7 @@ package actors
 //   - A sender opens a joint at the end of the quantum in which its first message has entered the outbox.
 //   - An idle receiver joins on the sender's goroutine.
 //   - A busy receiver gets an invitation, and the message stays in the outbox until the answer. A shard that is stuck
-//     therefore delays no commit by merely being sent a message. The receiver of stored messages also gets an
-//     invitation, because its answer says which of them it has accepted.
+//     therefore delays no commit by merely being sent a message.
 //
 // From then on, route passes the shard's messages directly to the queues of all shards that have entered.
 
@@ -45,12 +44,29 @@ func (h outboxHost) OpenJoint() bool {
 
 // Pass implements messaging.OutboxShard.
 func (h outboxHost) Pass(to uint32, msg *message, bytes int) bool {
+	passed := h.passOrRecruit(to, msg)
+	if passed {
+		h.gate.charge(-bytes)
+		h.owner.counts.ahead.Add(1)
+	}
+	return passed
+}
+
+// PassCopy implements messaging.OutboxShard.
+func (h outboxHost) PassCopy(to uint32, e *outgoing) bool {
+	msg := h.mail.forward(e.Message)
+	msg.number, msg.copiedBy = e.Number, h.owner
+	passed := h.passOrRecruit(to, msg)
+	if !passed {
+		h.owner.rt.pools.messages.put(msg)
+	}
+	return passed
+}
+
+func (h outboxHost) passOrRecruit(to uint32, msg *message) bool {
 	passed, _ := h.mail.pass(to, msg)
 	if !passed && h.recruit(h.owner.rt.shards[to]) {
 		passed, _ = h.mail.pass(to, msg)
-	}
-	if passed {
-		h.gate.charge(-bytes)
 	}
 	return passed
 }
@@ -73,12 +89,10 @@ func (h outboxHost) Invite(to uint32, round uint64) {
 
 // An invitation asks a shard to join the next commit of another. It implements dispatchable, work and op.Completer.
 type invitation struct {
-	from  *activation
-	to    uint32
-	round uint64
-	// These fields are the answer.
-	joined   bool
-	accepted uint64
+	from   *activation
+	to     uint32
+	round  uint64
+	joined bool // the answer
 }
 
 func (*invitation) seal(*dispatcher) {}
@@ -94,14 +108,13 @@ func (in *invitation) turn(s *shard, _ *grain, c *call) {
 		s.gate.stall(c)
 	default:
 		in.joined = s.mail.join(in.from)
-		in.accepted = s.outbox.Accepted(in.from.owner.id)
 		c.complete(nil)
 	}
 }
 
 // Completed implements op.Completer. A shard that has rejected the invitation has not joined.
 func (in *invitation) Completed(uint64, error) {
-	in.from.post(func() { in.from.outbox.Answered(in.to, in.round, in.joined, in.accepted) })
+	in.from.post(func() { in.from.outbox.Answered(in.to, in.round, in.joined) })
 }
 
 // join adds the next commit to the joint of a shard that has a message for this one. It reports whether it could.
@@ -141,7 +154,8 @@ func (ml *mail) reviewJoint() {
 		s.gate.await()
 	}
 	s.gate.reportProgress()
-	ml.holdJoint(s.box.ready.n+s.box.yielded.n > 0 || s.residents.awaitsLoad() || ml.busy() || s.outbox.Invites())
+	carried, _ := s.outbox.Carried()
+	ml.holdJoint(s.box.ready.n+s.box.yielded.n+carried > 0 || s.residents.awaitsLoad() || ml.busy() || s.outbox.Invites())
 }
 
 // needsReview reports whether reviewJoint must follow the next quantum.
@@ -169,13 +183,6 @@ func (ml *mail) releaseJoint() {
 		likely = &last.published.Load().gate
 	}
 	ml.shard.gate.releaseJoint(likely)
-}
-
-// beginCommit moves the messages that are left in the shard's queue to their inboxes, so that the commit stores them.
-func (ml *mail) beginCommit() {
-	for _, msg := range ml.leaveJoint() {
-		ml.deliver(msg, nil)
-	}
 }
 
 // leaveJoint ends the exchange of messages, and returns those that are left in the shard's queue. The caller may discard

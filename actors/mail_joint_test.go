@@ -88,6 +88,70 @@ func TestJointStoresWhatIsLeftInAQueue(t *testing.T) {
 	})
 }
 
+// TestFloodIsStoredInFewRecords lets a commit find many messages in a queue.
+func TestFloodIsStoredInFewRecords(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const last = 900
+		r := newBusyRig(t)
+		var records atomic.Int64
+		r.disk.OnCommit(func(call faultstore.Commit) []storage.Verdict {
+			for _, b := range call.Batches {
+				records.Add(int64(len(b.Records)))
+			}
+			return call.Do()
+		})
+		r.start(t, func() error {
+			_, err := sendNumbers.Call(t.Context(), r, r.keys[0], numbers{To: r.keys[1], First: 1, Last: last})
+			return err
+		})
+		pass(10 * time.Millisecond)
+		r.free()
+		r.calls.Wait()
+		r.expectNumbers(t, r.keys[1], upTo(last)...)
+		if got := records.Load(); got > 40 {
+			t.Errorf("%d messages have taken %d records", last, got)
+		}
+	})
+}
+
+// TestDeliveryFollowsTheCarryover sends a message through the outbox while its receiver is busy with earlier ones.
+func TestDeliveryFollowsTheCarryover(t *testing.T) {
+	t.Parallel()
+	block := grains.Write[string, struct{}]("Inbox", "Block")
+	synctest.Test(t, func(t *testing.T) {
+		freed := make(chan struct{})
+		r := newBusyRig(t, grains.OnWrite(block, func(_ *inbox, t *grains.Turn, to string) (none struct{}, _ error) {
+			if to == "" {
+				<-freed
+			} else {
+				block.Send(t, to, "")
+			}
+			return none, nil
+		}))
+		send := func(first, last int) {
+			r.start(t, func() error {
+				_, err := sendNumbers.Call(t.Context(), r, r.keys[0], numbers{To: r.keys[1], First: first, Last: last})
+				return err
+			})
+		}
+		send(1, 100)
+		r.start(t, func() error {
+			_, err := block.Call(t.Context(), r, r.keys[0], r.keys[1])
+			return err
+		})
+		send(101, 500)
+		pass(10 * time.Millisecond)
+		r.free()
+		pass(10 * time.Millisecond)
+		send(501, 501)
+		pass(10 * time.Millisecond)
+		close(freed)
+		r.calls.Wait()
+		r.expectNumbers(t, r.keys[1], upTo(501)...)
+	})
+}
+
 // TestRollbackDiscardsTheQueue refuses a commit of the receiver that precedes its joint. The sender's call then runs again.
 func TestRollbackDiscardsTheQueue(t *testing.T) {
 	t.Parallel()
@@ -204,8 +268,12 @@ func TestLoopWaitsForALocalQueue(t *testing.T) {
 			_, err := other.Call(t.Context(), r, r.keys[0]+"neighbor", r.keys[0])
 			return err
 		})
-		if got := r.MessagesAhead(); got < 1000 || got > 1500 || others.Load() != 1 {
-			t.Errorf("the loop has passed %d messages, and %d others have run; want about 1000 and 1", got, others.Load())
+		if got := r.MessagesAhead(); got != each+1 {
+			t.Errorf("%d messages have been passed, want only those of the loop's first turn", got)
+		}
+		pass(60 * time.Millisecond)
+		if others.Load() != 1 {
+			t.Error("another message of the grain still waits")
 		}
 		r.free()
 		r.calls.Wait()

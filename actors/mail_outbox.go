@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/messaging"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -16,10 +17,10 @@ import (
 
 // Carrier takes deliveries to shards on other nodes.
 type Carrier interface {
-	// Carry returns once the messages are durable at the destination shard. Each message is an
-	// encoded MessageRecord. Carry returns an error if it cannot confirm that the messages are
-	// durable. The first result includes the grains of that shard that slow their senders.
-	Carry(ctx context.Context, to, from uint32, numbers []uint64, messages [][]byte) ([]*quernv1.PeerBacklog, error)
+	// Carry does not block. It calls done once the messages are durable at the destination shard, or with an error if it
+	// cannot confirm that. Each message is an encoded MessageRecord. The first argument of done includes the grains of
+	// that shard that slow their senders.
+	Carry(ctx context.Context, to, from uint32, numbers []uint64, messages [][]byte, done func([]*quernv1.PeerBacklog, error))
 }
 
 // outgoing is an entry of a shard's outbox.
@@ -44,21 +45,40 @@ func originOf(shard uint32) string { return strconv.FormatUint(uint64(shard), 10
 // outboxHost implements messaging.OutboxShard.
 type outboxHost struct{ shardHost }
 
-func (outboxHost) Encode(b []byte, msg *message) ([]byte, error) { return msg.encode(b) }
+// Encode does not keep the encoded form of a request that is a value, because a receiver on this node would not use it.
+func (h outboxHost) Encode(b []byte, msg *message) (_ []byte, err error) {
+	if msg.value == nil || msg.Request != nil {
+		return msg.encode(b)
+	}
+	scratch := &h.mail.scratch
+	if *scratch, err = msg.value.Append((*scratch)[:0]); err != nil {
+		return b, err
+	}
+	msg.Request = *scratch
+	b, err = msg.encode(b)
+	msg.Request = nil
+	return b, err
+}
 
 func (outboxHost) Decode(b []byte) (*message, int, error) {
 	msg, err := decodeMessage(0, b)
 	return msg, msg.bytes, err
 }
 
+func (h outboxHost) MayStoreParcels() bool { return h.owner.rt.mayStoreParcels() }
+
 func (h outboxHost) Send(queue *messaging.OutboxQueue[*message], batch []outgoing) {
 	s := h.owner
+	s.counts.deliveries.Add(1)
+	if s.rt.cfg.Carrier != nil && !s.rt.shards[queue.To()].ownership.isOwned() {
+		s.rt.mail.dispatcher.carry(queue.To(), s.id, batch, queue.Finish)
+		return
+	}
 	d := &delivery{origin: s.id, queue: queue, messages: make([]*message, len(batch))}
 	for i, e := range batch {
 		d.messages[i] = s.mail.forward(e.Message)
 		d.messages[i].number = e.Number
 	}
-	s.counts.deliveries.Add(1)
 	s.rt.mail.dispatcher.enqueue(queue.To(), d)
 }
 
@@ -92,6 +112,7 @@ func (h outboxHost) Loaded(added []outgoing, err error) {
 			ml.orphans++
 		}
 	}
+	ml.publishCarried()
 	ml.outboxWaiters.resume()
 }
 
@@ -163,6 +184,7 @@ type deliveryTurn struct {
 	loads      uint8 // the number of loads of subscribers for which the turn has waited
 	// lastLoad is the number of grains that had been requested at the latest of those waits.
 	lastLoad uint64
+	follows  uint64 // the shard's latest number at the first turn; see mail.awaitCarried
 }
 
 // needs must not include needsRepeat, because a turn uses up its deliveries.
@@ -170,7 +192,7 @@ func (*deliveryTurn) needs() needs { return needsWorker }
 
 func (t *deliveryTurn) turn(s *shard, _ *grain, c *call) {
 	ml := &s.mail
-	if !ml.acceptDelivery(c) || s.subscriptions.awaitSubscribers(c, t) {
+	if !ml.acceptDelivery(c) || ml.awaitCarried(c, t) || s.subscriptions.awaitSubscribers(c, t) {
 		return
 	}
 	ml.beginDelivery(c)
@@ -179,10 +201,12 @@ func (t *deliveryTurn) turn(s *shard, _ *grain, c *call) {
 		flags |= ml.receive(d, c)
 	}
 	if flags&dirty != 0 && t.deliveries[0].queue == nil { // another node waits for the acknowledgment
-		s.gate.await()
+		s.gate.awaitForMessages()
 	}
 	ml.endDelivery(c, flags)
 }
+
+var errBackingOff = failure.New(failure.Overloaded, "the store has refused the shard's last commit")
 
 // acceptDelivery reports whether the shard can accept messages from other shards now. If not, it has
 // queued or refused the call that brings them.
@@ -197,6 +221,10 @@ func (ml *mail) acceptDelivery(c *call) bool {
 	}
 	if s.residents.overfull() {
 		s.refuse(c, errMemoryFull)
+		return false
+	}
+	if carried, _ := s.outbox.Carried(); carried > 0 && s.timers.BackingOff() { // each refused commit would bring them back at once
+		c.complete(errBackingOff)
 		return false
 	}
 	if s.residents.backedUp() {

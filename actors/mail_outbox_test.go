@@ -89,8 +89,8 @@ type switchedCarrier struct {
 	carried []int
 }
 
-func (c *switchedCarrier) Carry(_ context.Context, _, _ uint32, _ []uint64, messages [][]byte) ([]*quernv1.PeerBacklog, error) {
-	return nil, c.carry(messages)
+func (c *switchedCarrier) Carry(_ context.Context, _, _ uint32, _ []uint64, messages [][]byte, done func([]*quernv1.PeerBacklog, error)) {
+	go func() { done(nil, c.carry(messages)) }()
 }
 
 func (c *switchedCarrier) carry(messages [][]byte) error {

@@ -87,6 +87,7 @@ func (ml *mail) postpone(ib *inbox, msg *message, c *call) bool {
 			p.deliveriesFrom = s.box.cycle + 2 // keep other shards from adding to the backlog
 		}
 		s.box.yield(c)
+	case ml.awaitFlow(ib, c):
 	case ml.isRunaway(msg) && ml.mustRest(msg):
 		p.resting++
 		s.activation.postAfter(runawayRest, func() {

@@ -218,7 +218,7 @@ func encodedRequest(of *kind.Message) []byte {
 	if of.Value == nil {
 		return of.Request
 	}
-	request, _ := of.Value.Encode() // method.pack has validated it
+	request, _ := of.Value.Append([]byte{}) // method.pack has validated it
 	return request
 }
 

@@ -157,9 +157,10 @@ type heldMessage struct {
 func (p *Past) noteHeldMessages(hold *storev1.DecidedHold, sent []*storev1.SentMessage, b storage.Batch) {
 	var records []*storev1.MessageRecord
 	for i := range b.Records {
-		m := decodeMessage(b.Records[i].Key, valueOf(&b.Records[i]))
-		if m.GetFromKind() == hold.GetKind() && m.GetFromKey() == hold.GetKey() && m.GetOriginNumber() > hold.GetNumber() {
-			records = append(records, m)
+		for _, m := range messagesIn(&b.Records[i]) {
+			if m.GetFromKind() == hold.GetKind() && m.GetFromKey() == hold.GetKey() && m.GetOriginNumber() > hold.GetNumber() {
+				records = append(records, m)
+			}
 		}
 	}
 	slices.SortFunc(records, func(a, b *storev1.MessageRecord) int { return cmp.Compare(a.GetOriginNumber(), b.GetOriginNumber()) })

@@ -34,7 +34,7 @@ func (p *Past) MissingMessages(ctx context.Context, store storage.Reader, key st
 	inbox := record.AppendMailPrefix(nil, p.of.kind.Name(), key)
 	each := func(from storage.Reader, prefix []byte, visit func(*storev1.MessageRecord)) error {
 		return from.Scan(ctx, p.of.Shard(key), prefix, record.PrefixEnd(prefix), func(_, value []byte) bool {
-			if m := decodeMessage(inbox, value); m != nil {
+			if m := decodeMessage(value); m != nil {
 				visit(m)
 			}
 			return true

@@ -1,6 +1,7 @@
 package stored
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"math"
@@ -12,11 +13,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// decodeMessage returns the message in a record, or nil if the record has none that could run.
-func decodeMessage(key, value []byte) *storev1.MessageRecord {
-	if len(key) == 0 || (key[0] != record.TableMail && key[0] != record.TableOutbox) {
-		return nil
-	}
+// decodeMessage returns nil if a message could not run.
+func decodeMessage(value []byte) *storev1.MessageRecord {
 	m := new(storev1.MessageRecord)
 	if record.DecodeMessage(value, m) != nil {
 		return nil
@@ -24,15 +22,32 @@ func decodeMessage(key, value []byte) *storev1.MessageRecord {
 	return m
 }
 
+// outgoing returns the messages in a record of an outbox, and none for a record of another table.
+func outgoing(key, value []byte) []record.Outgoing {
+	messages, _ := record.ParseOutbox(key, value) // the rest of a malformed record could not run
+	return messages
+}
+
+// messagesIn returns the messages that a record of any table writes. An element is nil if its message could not run.
+func messagesIn(r *storage.Record) (messages []*storev1.MessageRecord) {
+	if r.Delete {
+		return nil
+	}
+	if bytes.HasPrefix(r.Key, []byte{record.TableMail}) {
+		messages = append(messages, decodeMessage(r.Value))
+	}
+	for _, out := range outgoing(r.Key, r.Value) {
+		messages = append(messages, decodeMessage(out.Message))
+	}
+	return messages
+}
+
 // origin returns the shard that has given a message its number.
 func origin(m *storev1.MessageRecord) uint32 { return m.GetOriginShard() & math.MaxUint16 }
 
 // noteMessage takes a record of the log before the time.
 func (p *Past) noteMessage(r *storage.Record) {
-	if r.Delete {
-		return
-	}
-	if m := decodeMessage(r.Key, r.Value); m != nil {
+	for _, m := range messagesIn(r) {
 		p.sent[origin(m)] = max(p.sent[origin(m)], m.GetOriginNumber())
 	}
 }
@@ -46,20 +61,25 @@ func (p *Past) noteMessage(r *storage.Record) {
 func (p *Past) LaterMessages(ctx context.Context, store storage.Reader, began, to int64, yield func(*quernv1.LaterMessage)) error {
 	// The outboxes come first, so that a message which arrives meanwhile is not missed.
 	inTransit := make(map[string]bool)
+	arrivals := record.Arrivals{Read: func(shard uint32, key []byte) ([]byte, error) { return readRecord(ctx, store, shard, key) }}
 	for shard := range p.of.shards {
 		var failed error
 		err := store.Scan(ctx, shard, []byte{record.TableOutbox}, []byte{record.TableOutbox + 1}, func(key, value []byte) bool {
-			m := decodeMessage(key, value)
-			if !p.isLater(m, began, to) {
-				return true
+			for _, out := range outgoing(key, value) {
+				m := decodeMessage(out.Message)
+				if !p.isLater(m, began, to) {
+					continue
+				}
+				var arrived bool
+				if arrived, failed = arrivals.Has(shard, out); failed != nil {
+					return false
+				}
+				if !arrived {
+					inTransit[record.MessageID(m)] = true
+					yield(describeMessage(m, m.GetFromKind(), m.GetFromKey()))
+				}
 			}
-			var arrived bool
-			arrived, failed = hasArrived(ctx, store, shard, key)
-			if failed == nil && !arrived {
-				inTransit[record.MessageID(m)] = true
-				yield(describeMessage(m, m.GetFromKind(), m.GetFromKey()))
-			}
-			return failed == nil
+			return true
 		})
 		if err := cmp.Or(err, failed); err != nil {
 			return err
@@ -67,7 +87,7 @@ func (p *Past) LaterMessages(ctx context.Context, store storage.Reader, began, t
 	}
 	for shard := range p.of.shards {
 		err := store.Scan(ctx, shard, []byte{record.TableMail}, []byte{record.TableMail + 1}, func(key, value []byte) bool {
-			m := decodeMessage(key, value)
+			m := decodeMessage(value)
 			if !p.isLater(m, began, to) || inTransit[record.MessageID(m)] {
 				return true
 			}
@@ -97,19 +117,6 @@ func (p *Past) isLater(m *storev1.MessageRecord, began, to int64) bool {
 	// A turn that ran just before the time may have been committed after it.
 	uncommitted := m.GetSentAtMs() > began && m.GetOriginNumber() > p.sent[origin(m)]
 	return m.GetSentAtMs() > to || uncommitted
-}
-
-// hasArrived reports whether the recipient's shard has taken a message, whose record stays in the sender's
-// outbox until a later commit.
-func hasArrived(ctx context.Context, store storage.Reader, from uint32, outboxKey []byte) (bool, error) {
-	to, number, ok := record.ParseOutboxKey(outboxKey)
-	if !ok {
-		return false, nil
-	}
-	key := record.AppendTakenKey(nil, from)
-	value, err := readRecord(ctx, store, to, key)
-	_, highest, ok := record.ParseTaken(key, value)
-	return ok && number <= highest, err
 }
 
 // has reports whether a grain is one of those in the past. The kind may be an alias.

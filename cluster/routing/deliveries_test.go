@@ -13,13 +13,21 @@ import (
 // deliveryHook replaces node.Deliver.
 type deliveryHook func(*quernv1.PeerServiceDeliverRequest) *quernv1.PeerServiceDeliverResponse
 
+// carry sends one delivery from a shard to shard 1, and returns its error.
+func carry(t *testing.T, from *node, shard uint32) error {
+	t.Helper()
+	result := make(chan error, 1)
+	from.Carry(t.Context(), 1, shard, nil, nil, func(_ []*quernv1.PeerBacklog, err error) { result <- err })
+	return <-result
+}
+
 // carryAll sends one delivery from each of n shards to shard 1 concurrently, and returns their errors.
 func carryAll(t *testing.T, from *node, n int) []error {
 	t.Helper()
 	errs := make([]error, n)
 	var all sync.WaitGroup
 	for i := range errs {
-		all.Go(func() { _, errs[i] = from.Carry(t.Context(), 1, uint32(i), nil, nil) })
+		all.Go(func() { errs[i] = carry(t, from, uint32(i)) })
 	}
 	all.Wait()
 	return errs
@@ -80,10 +88,7 @@ func TestSlowDeliveryDelaysNoOther(t *testing.T) {
 	})))
 	carryAll(t, a, 1)
 	first := make(chan error, 1)
-	go func() {
-		_, err := a.Carry(t.Context(), 1, slow, nil, nil)
-		first <- err
-	}()
+	go func() { first <- carry(t, a, slow) }()
 	<-arrived
 	if err := carryAll(t, a, 1)[0]; err != nil || len(first) > 0 {
 		t.Errorf("the second delivery: %v; the first has ended before it: %t", err, len(first) > 0)

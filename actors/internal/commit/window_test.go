@@ -10,10 +10,10 @@ import (
 )
 
 // open makes the shard open a joint, in which it then has a hold. It returns the channel for the verdict on its commit.
-func (s *shard) open(awaited bool) <-chan storage.Status {
+func (s *shard) open(waiter commit.Waiter) <-chan storage.Status {
 	s.mu.Lock()
 	s.member.Hold()
-	ok := commit.Open(commit.Candidate{Member: &s.member, Lane: s.lanes.Of(s.id), Awaited: awaited})
+	ok := commit.Open(commit.Candidate{Member: &s.member, Lane: s.lanes.Of(s.id), Waiter: waiter})
 	s.mu.Unlock()
 	want(s.t, ok, true)
 	return s.write("sent")
@@ -42,7 +42,7 @@ func TestAJointStaysOpenAlongAChain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, groups := startRecorded(t)
 		began := time.Now()
-		verdict := s[0].open(true)
+		verdict := s[0].open(commit.Caller)
 		for i := range 3 {
 			synctest.Wait()
 			want(t, s[i+1].receive(s[i]), true)
@@ -61,8 +61,8 @@ func TestHoldsKeepOnlyTheirOwnJointOpen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, _ := startRecorded(t)
 		began := time.Now()
-		s[2].open(false)
-		verdict := s[0].open(false)
+		s[2].open(commit.Nobody)
+		verdict := s[0].open(commit.Nobody)
 		s[1].receive(s[0])
 		s[1].member.Release(nil)
 		synctest.Wait()
@@ -78,9 +78,9 @@ func TestUnite(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s, groups := startRecorded(t)
-		s[0].open(false)
+		s[0].open(commit.Nobody)
 		want(t, commit.Unite(&s[0].member, &s[1].member), false) // the receiver is in no joint
-		s[1].open(false)
+		s[1].open(commit.Nobody)
 		want(t, commit.Unite(&s[0].member, &s[1].member), true)
 		s[1].setBusy(true)
 		want(t, s[1].member.Reserve(3<<20), true)
@@ -101,9 +101,9 @@ func TestNoSenderUnitesWithAStuckReceiver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, _ := startRecorded(t)
 		s[1].setBusy(true)
-		s[1].open(false)
+		s[1].open(commit.Nobody)
 		pass(10 * time.Millisecond)
-		s[0].open(false)
+		s[0].open(commit.Nobody)
 		want(t, commit.Unite(&s[0].member, &s[1].member), false)
 	})
 }
@@ -113,28 +113,40 @@ func TestAWindowEnds(t *testing.T) {
 	t.Parallel()
 	const step = 50 * time.Microsecond
 	for name, row := range map[string]struct {
-		stuck     bool
-		awaitedAt time.Duration // negative for never
-		bytes     int
-		want      time.Duration
+		stuck      bool
+		awaitedAt  time.Duration // negative for never
+		bytes      int
+		queued     int
+		byMessages bool
+		want       time.Duration
 	}{
-		"awaited":           {want: 250 * time.Microsecond},
-		"awaited later":     {awaitedAt: 2 * time.Millisecond, want: 2 * time.Millisecond},
-		"quiet":             {awaitedAt: -1, want: 5 * time.Millisecond},
-		"large":             {awaitedAt: -1, bytes: 4 << 20, want: step},
-		"stuck and awaited": {stuck: true, want: time.Millisecond},
-		"stuck and quiet":   {stuck: true, awaitedAt: -1, want: 5 * time.Millisecond},
+		"awaited":            {want: 250 * time.Microsecond},
+		"awaited later":      {awaitedAt: 2 * time.Millisecond, want: 2 * time.Millisecond},
+		"quiet":              {awaitedAt: -1, want: 5 * time.Millisecond},
+		"large":              {awaitedAt: -1, bytes: 4 << 20, want: step},
+		"flood":              {awaitedAt: -1, queued: 200_000, want: 20 * time.Millisecond},
+		"large flood":        {awaitedAt: -1, queued: 3 << 20, want: 100 * time.Millisecond},
+		"flood and a caller": {queued: 200_000, want: 250 * time.Microsecond},
+		"flood and messages": {byMessages: true, queued: 20_000, want: 2 * time.Millisecond},
+		"chain and messages": {byMessages: true, want: 250 * time.Microsecond},
+		"stuck and awaited":  {stuck: true, want: time.Millisecond},
+		"stuck and quiet":    {stuck: true, awaitedAt: -1, want: 5 * time.Millisecond},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s, groups := startRecorded(t)
-			s[0].open(false)
+			s[0].open(commit.Nobody)
 			s[1].receive(s[0])
 			s[0].member.Release(nil)
+			s[1].member.Reserve(row.queued)
+			waiter := commit.Caller
+			if row.byMessages {
+				waiter = commit.Messages
+			}
 			open := time.Duration(0)
 			for ; s[0].member.Joined() && open < time.Second; open += step {
 				pass(step)
 				if row.awaitedAt >= 0 && open+step >= row.awaitedAt {
-					s[0].member.Await()
+					s[0].member.Await(waiter)
 				}
 				synctest.Wait()
 				if !row.stuck && s[1].member.Joined() {
@@ -154,7 +166,7 @@ func TestAnInvitationEndsWithItsJoint(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s, groups := startRecorded(t)
-		<-s[0].open(true) // nobody answers
+		<-s[0].open(commit.Caller) // nobody answers
 		want(t, s[1].receive(s[0]), false)
 		want(t, groups(), "[[0]]")
 	})

@@ -195,20 +195,19 @@ func (rd *valueReader) readStoredMessage(value []byte) {
 	}
 }
 
-// readOutgoing yields the values of a message in an outbox, unless its recipient's shard has taken it. The record
-// of such a message stays until the sender's next commit, which an idle shard never makes.
+// readOutgoing yields the values of the messages in a record of an outbox, except for those that have arrived.
 func (rd *valueReader) readOutgoing(ctx context.Context, shard uint32, stored storage.Record) error {
-	if to, number, ok := record.ParseOutboxKey(stored.Key); ok {
-		key := record.AppendTakenKey(nil, shard)
-		value, err := rd.from.readRecord(ctx, to, key)
+	arrivals := record.Arrivals{Read: func(shard uint32, key []byte) ([]byte, error) { return rd.from.readRecord(ctx, shard, key) }}
+	messages, _ := record.ParseOutbox(stored.Key, stored.Value) // no program can misread an outbox that its shard cannot load
+	for _, m := range messages {
+		arrived, err := arrivals.Has(shard, m)
 		if err != nil {
 			return err
 		}
-		if _, highest, ok := record.ParseTaken(key, value); ok && number <= highest {
-			return nil
+		if !arrived {
+			rd.readStoredMessage(m.Message)
 		}
 	}
-	rd.readStoredMessage(stored.Value)
 	return nil
 }
 

@@ -14,6 +14,9 @@
 // receiver skips all messages up to that number; see [Origin]. A delivery may therefore be repeated at any
 // later time, even by a later owner of the sending shard.
 //
+// A commit stores its messages to all shards together, in parcels, and a delivery to another node reuses their bytes. The
+// outbox also stores the carryover of its shard, which has the messages that were waiting in the shard's queue at a commit.
+//
 // The high bits of a number are the epoch, so a shard does not reuse a number even if its store has lost
 // data.
 //

@@ -26,7 +26,7 @@ func TestAuditNotices(t *testing.T) {
 		o.Add(7, OutboxEntry[string]{Number: 1})
 		o.endRound()
 		o.Add(7, OutboxEntry[string]{Number: 2})
-		row.plant(&o, o.queue(7))
+		row.plant(&o, o.queueTo(7))
 		if got := o.Audit(false, 100); got != row.field {
 			t.Errorf("got a violation of %q, want %q", got, row.field)
 		}

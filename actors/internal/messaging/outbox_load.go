@@ -31,25 +31,22 @@ func (o *Outbox[M]) Load() {
 
 // stored is an outbox as it was read from the store.
 type stored[M any] struct {
-	queues  map[uint32][]OutboxEntry[M]
-	highest map[uint32]uint64 // by origin
-	paused  int64
+	queues     map[uint32][]OutboxEntry[M]
+	taken      record.Taken
+	paused     int64
+	hasParcels bool // an earlier owner has been allowed to write parcels
 }
 
 func read[M any](ctx context.Context, shard OutboxShard[M]) (stored[M], error) {
-	found := stored[M]{queues: make(map[uint32][]OutboxEntry[M]), highest: make(map[uint32]uint64)}
+	found := stored[M]{queues: make(map[uint32][]OutboxEntry[M]), taken: make(record.Taken)}
 	var broken error
 	// The three tables are adjacent, so a single scan reads all three.
 	err := host.Scan(ctx, shard, []byte{record.TableOutbox}, []byte{record.TablePause + 1}, func(key, value []byte) bool {
-		to, number, outgoing := record.ParseOutboxKey(key)
-		from, highest, accepted := record.ParseTaken(key, value)
 		switch {
-		case outgoing:
-			e := OutboxEntry[M]{Number: number}
-			e.Message, e.Bytes, broken = shard.Decode(value)
-			found.queues[to] = append(found.queues[to], e)
-		case accepted:
-			found.highest[from] = highest
+		case key[0] == record.TableOutbox:
+			broken = found.addParcel(shard, key, value)
+		case key[0] == record.TableTaken && found.taken.Add(key, value):
+			found.hasParcels = found.hasParcels || record.IsTakenBlockKey(key)
 		case key[0] == record.TablePause && len(key) == 1 && len(value) == 8:
 			found.paused = int64(binary.BigEndian.Uint64(value))
 		default:
@@ -57,7 +54,32 @@ func read[M any](ctx context.Context, shard OutboxShard[M]) (stored[M], error) {
 		}
 		return broken == nil
 	})
+	for _, entries := range found.queues { // the keys of parcels are not in the order of each queue
+		slices.SortFunc(entries, func(a, b OutboxEntry[M]) int { return cmp.Compare(a.Number, b.Number) })
+	}
 	return found, cmp.Or(err, broken)
+}
+
+func (found *stored[M]) addParcel(shard OutboxShard[M], key, value []byte) error {
+	content, err := record.OutboxContent(key, value)
+	if err != nil {
+		return err
+	}
+	p := &parcel{key: slices.Clone(key), content: content}
+	messages, err := record.AppendOutgoing(nil, key, content)
+	if err != nil {
+		return err
+	}
+	found.hasParcels = found.hasParcels || record.IsParcelKey(p.key)
+	for _, m := range messages {
+		e := OutboxEntry[M]{Number: m.Number}
+		if e.Message, e.Bytes, err = shard.Decode(m.Message); err != nil {
+			return err
+		}
+		e.enter(p, m.Message)
+		found.queues[m.To] = append(found.queues[m.To], e)
+	}
+	return nil
 }
 
 // install merges the stored outbox into memory.
@@ -69,19 +91,24 @@ func (o *Outbox[M]) install(found stored[M], err error) {
 		return
 	}
 	o.loaded = true
-	o.origins.install(found.highest)
+	o.parcels.inUse = o.parcels.inUse || found.hasParcels
+	o.origins.install(found.taken)
 	o.pause = pause{since: found.paused, stored: found.paused}
 	var added []OutboxEntry[M]
 	for to, entries := range found.queues {
 		// The messages that were added during the load have higher numbers than those of earlier
 		// activations, and the scan may have seen some of them.
-		q := o.queue(to)
+		q := o.queueTo(to)
 		entries = slices.DeleteFunc(entries, func(e OutboxEntry[M]) bool { return q.index(e.Number) >= 0 })
-		added = append(added, entries...)
+		if to != record.Carryover {
+			added = append(added, entries...)
+		}
 		q.entries = slices.Concat(entries, q.entries)
 		q.committed += len(entries)
 		q.encoded += len(entries)
 	}
+	o.trimCarryover()
+	o.carryover.rewind()
 	for i := range added {
 		o.count(&added[i], 1)
 	}

@@ -33,18 +33,23 @@ type Origin struct {
 type origins struct {
 	// Invariant: these lists contain the origins that are Dirty and Committing, respectively.
 	dirty, committing []*Origin
-	all               map[uint32]*Origin // nil until the outbox is loaded
+	blocks            map[uint32]*[record.TakenBlock]*Origin // nil until the outbox is loaded
 }
 
 // From returns the record of the messages from a shard. The outbox must be loaded.
-func (o *Outbox[M]) From(shard uint32) *Origin {
-	l := &o.origins
-	from := l.all[shard]
-	if from == nil {
-		from = &Origin{list: l, from: shard}
-		l.all[shard] = from
+func (o *Outbox[M]) From(shard uint32) *Origin { return o.origins.of(shard) }
+
+func (l *origins) of(shard uint32) *Origin {
+	block := l.blocks[shard/record.TakenBlock]
+	if block == nil {
+		block = new([record.TakenBlock]*Origin)
+		l.blocks[shard/record.TakenBlock] = block
 	}
-	return from
+	place := &block[shard%record.TakenBlock]
+	if *place == nil {
+		*place = &Origin{list: l, from: shard}
+	}
+	return *place
 }
 
 // Accept reports whether a message is new. If so, the next commit records its number, and must also store
@@ -61,36 +66,57 @@ func (from *Origin) Accept(number uint64) bool {
 	return true
 }
 
-// Accepted returns the highest number that the shard has accepted from another one.
-func (o *Outbox[M]) Accepted(shard uint32) uint64 {
-	if from := o.origins.all[shard]; from != nil {
-		return from.highest
-	}
-	return 0
-}
-
 // Pending returns the commits for which the acknowledgment of a delivery must wait, even if all its messages
 // were repeated.
 func (from *Origin) Pending() Pending { return from.pending }
 
-func (l *origins) install(highest map[uint32]uint64) {
-	l.all = make(map[uint32]*Origin, len(highest))
-	for shard, number := range highest {
-		l.all[shard] = &Origin{list: l, from: shard, highest: number, stored: number}
+func (l *origins) install(taken record.Taken) {
+	l.blocks = make(map[uint32]*[record.TakenBlock]*Origin)
+	for shard, number := range taken {
+		from := l.of(shard)
+		from.highest, from.stored = number, number
 	}
 }
 
-func (l *origins) encode(b *commit.Buffer) {
+// encode stores the numbers that have changed. Unless inBlocks is set, it writes the records that release 0.10.0 reads.
+func (l *origins) encode(b *commit.Buffer, inBlocks bool) {
 	for _, from := range l.dirty {
-		start := len(b.Arena)
-		b.Arena = record.AppendTakenKey(b.Arena, from.from)
-		middle := len(b.Arena)
-		b.Arena = binary.BigEndian.AppendUint64(b.Arena, from.highest)
-		b.Add(start, middle, false)
+		switch {
+		case from.pending&Dirty == 0: // its block has been written
+		case inBlocks:
+			l.encodeBlock(b, from.from)
+		default:
+			start := len(b.Arena)
+			b.Arena = record.AppendTakenKey(b.Arena, from.from)
+			middle := len(b.Arena)
+			b.Arena = binary.BigEndian.AppendUint64(b.Arena, from.highest)
+			b.Add(start, middle, false)
+			from.encoded()
+		}
+	}
+	l.committing, l.dirty = l.dirty, l.committing
+}
+
+// encodeBlock stores the numbers of all shards in the block of the given one.
+func (l *origins) encodeBlock(b *commit.Buffer, shard uint32) {
+	start := len(b.Arena)
+	b.Arena = record.AppendTakenBlockKey(b.Arena, shard)
+	middle := len(b.Arena)
+	for _, from := range l.blocks[shard/record.TakenBlock] {
+		if from != nil && from.highest > 0 {
+			b.Arena = record.AppendTaken(b.Arena, from.from, from.highest)
+			from.encoded()
+		}
+	}
+	b.Add(start, middle, false)
+}
+
+// encoded notes that the commit that is starting has the number.
+func (from *Origin) encoded() {
+	if from.pending&Dirty != 0 {
 		from.committing = from.highest
 		from.pending = Committing
 	}
-	l.committing, l.dirty = l.dirty, l.committing
 }
 
 func (l *origins) committed() {

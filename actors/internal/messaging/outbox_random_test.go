@@ -30,6 +30,7 @@ type model struct {
 	// highest is the highest number that has arrived in a delivery.
 	highest [receivers]uint64
 	taken   int // the number of messages that have run ahead
+	copies  int
 	away    messaging.Away
 }
 
@@ -38,18 +39,21 @@ type change struct {
 	to     uint32
 	number uint64
 	drops  bool
+	copied bool // the receiver has a copy of an earlier message, in a joint with this commit
 	ahead  bool // the receiver has the message, in a joint with this commit
 }
 
 // TestEveryDurableMessageArrivesOnceAndInOrder runs random histories with refused and unclear commits,
-// slow loads, lost deliveries, lost acknowledgments, pauses, drops, and messages that run ahead.
+// slow loads, lost deliveries, lost acknowledgments, pauses, drops, erasures, an upgrade, and messages that run ahead.
 func TestEveryDurableMessageArrivesOnceAndInOrder(t *testing.T) {
 	t.Parallel()
-	taken := 0
+	taken, copies := 0, 0
 	for seed := range seeds.Each(t, 300) {
 		synctest.Test(t, func(t *testing.T) {
 			h := &model{shard: newShard(t, durable), random: rand.New(rand.NewPCG(seed, 0))}
-			for range 400 {
+			upgradeAt := h.random.IntN(400) - 200
+			for step := range 400 {
+				h.storesSingly = step < upgradeAt
 				h.act()
 				h.send()
 			}
@@ -59,14 +63,19 @@ func TestEveryDurableMessageArrivesOnceAndInOrder(t *testing.T) {
 					t.Errorf("shard %d has accepted\n%v\nwant\n%v", to, h.got[to], h.want[to])
 				}
 			}
-			taken += h.taken
+			h.box.HurryDeletions()
+			h.commit()
+			if left, _ := h.stored(); len(left) > 0 {
+				t.Errorf("the store still has %v", left)
+			}
+			taken, copies = taken+h.taken, copies+h.copies
 			if h.box.Len() != 0 || h.away != (messaging.Away{}) || h.box.Busy() {
 				t.Errorf("%d messages are left, %+v count as away, and Busy is %t", h.box.Len(), h.away, h.box.Busy())
 			}
 		})
 	}
-	if taken == 0 {
-		t.Error("no message has run ahead")
+	if taken == 0 || copies == 0 {
+		t.Errorf("%d messages have run ahead, and %d copies have been passed", taken, copies)
 	}
 }
 
@@ -74,7 +83,7 @@ func (h *model) act() {
 	to := uint32(h.random.IntN(receivers))
 	switch action := h.random.IntN(28) - 12; {
 	case action < -8:
-		h.passed = h.noteAhead
+		h.passed, h.copied = h.noteAhead, h.noteCopy
 		if !h.box.Waits() {
 			h.box.PassWaiting()
 		}
@@ -93,6 +102,8 @@ func (h *model) act() {
 		h.box.SetPaused(h.random.IntN(3) == 0)
 	case action < 14:
 		h.drop()
+	case action < 15:
+		h.box.HurryDeletions()
 	default:
 		h.Advance(time.Second)
 	}
@@ -103,7 +114,7 @@ func (h *model) answer(to uint32) {
 	joins := h.opened && h.random.IntN(8) > 0
 	h.joined[to] = h.joined[to] || joins
 	if len(h.invitations[to]) > 0 {
-		h.box.Answered(to, h.invitations[to][0], joins, h.highest[to])
+		h.box.Answered(to, h.invitations[to][0], joins)
 		h.invitations[to] = h.invitations[to][1:]
 	}
 }
@@ -113,6 +124,16 @@ func (h *model) noteAhead(to uint32, message string) {
 	number, _ := strconv.ParseUint(message, 10, 64)
 	h.dirty[slices.Index(h.dirty, change{to: to, number: number})].ahead = true
 	h.taken++
+}
+
+// noteCopy notes that a copy of a stored message has been passed. It precedes the new messages with higher numbers.
+func (h *model) noteCopy(to uint32, number uint64) {
+	at := slices.IndexFunc(h.dirty, func(c change) bool { return c.to == to && c.number > number })
+	if at < 0 {
+		at = len(h.dirty)
+	}
+	h.dirty = slices.Insert(h.dirty, at, change{to: to, number: number, copied: true})
+	h.copies++
 }
 
 // sendNew adds a message whose text is its number, unless it is costly.
@@ -161,6 +182,10 @@ func (h *model) end(written, known bool) {
 }
 
 func (h *model) apply(c change) {
+	if c.copied {
+		h.accept(c.to, c.number)
+		return
+	}
 	if c.ahead {
 		h.got[c.to] = append(h.got[c.to], c.number)
 	}
@@ -189,14 +214,21 @@ func (h *model) drop() {
 	}
 }
 
-// deliver ends a delivery in flight. The receiver skips the numbers that are not above its highest one.
+// accept skips a number that is not above the receiver's highest one.
+func (h *model) accept(to uint32, number uint64) {
+	if number > h.highest[to] {
+		h.highest[to] = number
+		h.got[to] = append(h.got[to], number)
+	}
+}
+
+// deliver ends a delivery in flight.
 func (h *model) deliver(i int, arrives, acknowledged bool) {
 	b := h.batches[i]
 	to := b.queue.To()
 	for _, e := range b.entries {
-		if arrives && e.Number > h.highest[to] {
-			h.highest[to] = e.Number
-			h.got[to] = append(h.got[to], e.Number)
+		if arrives {
+			h.accept(to, e.Number)
 		}
 	}
 	if acknowledged {

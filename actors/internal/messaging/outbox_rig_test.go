@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host/hosttest"
 	"github.com/quern-io/quern/actors/internal/messaging"
+	"github.com/quern-io/quern/actors/internal/record"
 )
 
 // shard is a fake shard whose messages are strings.
@@ -24,10 +25,12 @@ type shard struct {
 	released []string
 	loads    []error
 
-	invitations [receivers][]uint64 // the rounds of those without an answer, oldest first
-	opened      bool                // the next commit is in a joint
-	joined      [receivers]bool     // the receiver is in that joint
-	passed      func(to uint32, message string)
+	invitations  [receivers][]uint64 // the rounds of those without an answer, oldest first
+	opened       bool                // the next commit is in a joint
+	joined       [receivers]bool     // the receiver is in that joint
+	passed       func(to uint32, message string)
+	copied       func(to uint32, number uint64)
+	storesSingly bool // the store is not upgraded
 }
 
 type batch struct {
@@ -110,7 +113,34 @@ func (s *shard) Pass(to uint32, message string, _ int) bool {
 	return s.joined[to]
 }
 
-func (s *shard) Invite(to uint32, round uint64) { s.invitations[to] = append(s.invitations[to], round) }
+func (s *shard) PassCopy(to uint32, e *messaging.OutboxEntry[string]) bool {
+	if s.joined[to] {
+		s.copied(to, e.Number)
+	}
+	return s.joined[to]
+}
+
+func (s *shard) MayStoreParcels() bool { return !s.storesSingly }
+
+// stored returns the messages in the store, in the order of their records, and the number of those records.
+func (s *shard) stored() (messages []string, records int) {
+	err := s.Store.Scan(s.t.Context(), s.ID(), []byte{record.TableOutbox}, []byte{record.TableOutbox + 1}, func(key, value []byte) bool {
+		list, err := record.ParseOutbox(key, value)
+		for _, m := range list {
+			messages = append(messages, string(m.Message))
+		}
+		records++
+		return err == nil
+	})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return messages, records
+}
+
+func (s *shard) Invite(to uint32, round uint64) {
+	s.invitations[to] = append(s.invitations[to], round)
+}
 
 func (s *shard) leaveJoint() {
 	s.opened = false

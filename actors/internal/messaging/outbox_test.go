@@ -27,6 +27,7 @@ func TestMessagesLeaveInOrderOnceTheyAreDurable(t *testing.T) {
 		s.finish(0, nil)
 		s.finish(0, nil)
 		s.expect("after the first batches", "d y")
+		s.box.HurryDeletions()
 		s.commit()
 		s.expect("after the second commit", "d y")
 

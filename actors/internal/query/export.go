@@ -1,6 +1,7 @@
 package query
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -39,9 +40,14 @@ type exporter struct {
 
 // inTransit is a message in an outbox, together with the shard that sent it.
 type inTransit struct {
-	from    uint32
-	number  uint64
-	encoded []byte
+	record.Outgoing
+
+	outbox uint32 // the shard that stores the message
+}
+
+// compare orders the messages to one grain. Those that its shard has carried over precede all that other shards still have.
+func (a inTransit) compare(b inTransit) int {
+	return cmp.Or(cmp.Compare(b.To, a.To), cmp.Compare(a.outbox, b.outbox), cmp.Compare(a.Number, b.Number))
 }
 
 // page fills p.out. A cursor has the form "kind/key", or is an encoded partCursor.

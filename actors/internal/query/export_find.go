@@ -61,7 +61,7 @@ func (s *Scanner) storedKinds(ctx context.Context) ([]string, error) {
 				from = next
 			}
 		}
-		return s.eachOutgoing(ctx, shard, func(_ uint64, m *storev1.MessageRecord, _ []byte) {
+		return s.eachOutgoing(ctx, shard, func(_ record.Outgoing, m *storev1.MessageRecord) {
 			name, _ := record.Recipient(m)
 			names[s.storedName(name)] = struct{}{}
 		})

@@ -190,29 +190,22 @@ func (p *exporter) readMessages(ctx context.Context, shard uint32, r *quernv1.Ke
 	if err != nil {
 		return err
 	}
-	return p.addIncoming(ctx, shard, r)
+	return p.addIncoming(ctx, r)
 }
 
 // addIncoming adds to r the messages in outboxes that the key's shard has not accepted yet.
-func (p *exporter) addIncoming(ctx context.Context, shard uint32, r *quernv1.KeyRecord) error {
-	incoming := p.incoming[r.GetKey()]
-	if incoming == nil {
-		return nil
-	}
-	marks, accepted := make([][]byte, len(incoming)), make([]uint64, len(incoming))
-	for i, sent := range incoming {
-		marks[i] = record.AppendTakenKey(nil, sent.from)
-	}
-	err := p.s.Records.Read(ctx, shard, marks, func(i int, value []byte) { _, accepted[i], _ = record.ParseTaken(marks[i], value) })
-	if err != nil {
-		return err
-	}
-	for i, sent := range incoming {
-		if sent.number <= accepted[i] {
+func (p *exporter) addIncoming(ctx context.Context, r *quernv1.KeyRecord) error {
+	arrivals := record.Arrivals{Read: func(shard uint32, key []byte) ([]byte, error) { return p.s.readRecord(ctx, shard, key) }}
+	for _, sent := range p.incoming[r.GetKey()] {
+		arrived, err := arrivals.Has(sent.outbox, sent.Outgoing)
+		if err != nil {
+			return err
+		}
+		if arrived {
 			continue
 		}
 		message := new(storev1.MessageRecord)
-		if err := codec.Unmarshal(sent.encoded, message); err != nil {
+		if err := codec.Unmarshal(sent.Message, message); err != nil {
 			return undecodable(p.name, r.GetKey(), err)
 		}
 		message.NextAtMs = max(message.GetSentAtMs(), 1)

@@ -19,26 +19,33 @@ import (
 )
 
 // eachOutgoing calls visit for each message in a shard's outbox, including the messages in the
-// envelopes of feeds. encoded is valid only during the call.
-func (s *Scanner) eachOutgoing(ctx context.Context, shard uint32, visit func(number uint64, m *storev1.MessageRecord, encoded []byte)) error {
+// envelopes of feeds. The field Message of its first argument is valid only during the call.
+func (s *Scanner) eachOutgoing(ctx context.Context, shard uint32, visit func(record.Outgoing, *storev1.MessageRecord)) error {
 	var malformed error
 	err := s.Records.Scan(ctx, shard, []byte{record.TableOutbox}, []byte{record.TableOutbox + 1}, func(key, value []byte) bool {
-		_, number, ok := record.ParseOutboxKey(key)
-		if !ok {
-			malformed = record.ErrKey
-			return false
-		}
-		m := new(storev1.MessageRecord)
-		switch malformed = record.DecodeMessage(value, m); {
-		case malformed != nil:
-		case m.GetMethod() == fanout.MethodEnvelope && m.GetRefusal() == nil:
-			malformed = eachEnclosed(m, func(m *storev1.MessageRecord, encoded []byte) { visit(number, m, encoded) })
-		default:
-			visit(number, m, value)
-		}
+		malformed = eachInRecord(key, value, visit)
 		return malformed == nil
 	})
 	return cmp.Or(err, malformed)
+}
+
+// eachInRecord is like eachOutgoing for one record.
+func eachInRecord(key, value []byte, visit func(record.Outgoing, *storev1.MessageRecord)) error {
+	messages, err := record.ParseOutbox(key, value)
+	for i := 0; i < len(messages) && err == nil; i++ {
+		out, m := messages[i], new(storev1.MessageRecord)
+		switch err = record.DecodeMessage(out.Message, m); {
+		case err != nil:
+		case m.GetMethod() == fanout.MethodEnvelope && m.GetRefusal() == nil:
+			err = eachEnclosed(m, func(m *storev1.MessageRecord, encoded []byte) {
+				out.Message = encoded
+				visit(out, m)
+			})
+		default:
+			visit(out, m)
+		}
+	}
+	return err
 }
 
 // eachEnclosed calls visit for each message in an envelope. encoded is valid only during the call.
@@ -80,7 +87,7 @@ func (p *exporter) readOutboxes(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return s.eachOutgoing(ctx, shard, func(number uint64, m *storev1.MessageRecord, encoded []byte) {
+		return s.eachOutgoing(ctx, shard, func(out record.Outgoing, m *storev1.MessageRecord) {
 			name, key := record.Recipient(m)
 			if s.storedName(name) != p.name || !strings.HasPrefix(key, p.q.GetPrefix()) {
 				return
@@ -88,7 +95,8 @@ func (p *exporter) readOutboxes(ctx context.Context) error {
 			if found[shard] == nil {
 				found[shard] = make(map[string][]inTransit)
 			}
-			found[shard][key] = append(found[shard][key], inTransit{shard, number, bytes.Clone(encoded)})
+			out.Message = bytes.Clone(out.Message)
+			found[shard][key] = append(found[shard][key], inTransit{out, shard})
 		})
 	})
 	p.out.Delivering = slices.Contains(paused, false)
@@ -100,6 +108,9 @@ func (p *exporter) readOutboxes(ctx context.Context) error {
 		for key := range messages {
 			p.incoming[key] = append(p.incoming[key], found[shard][key]...)
 		}
+	}
+	for _, messages := range p.incoming {
+		slices.SortStableFunc(messages, inTransit.compare)
 	}
 	return err
 }

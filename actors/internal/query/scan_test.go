@@ -138,6 +138,41 @@ func TestExportMessagesInTransit(t *testing.T) {
 	}
 }
 
+// TestExportOrdersTheMessagesOfParcels has parcels whose keys are not in the order of their messages, and a carryover.
+func TestExportOrdersTheMessagesOfParcels(t *testing.T) {
+	t.Parallel()
+	var records table
+	to := keyspace.Shard("k", shards)
+	from := (to + 1) % shards
+	parcel := func(shard uint32, key uint64, to uint32, numbers ...uint64) {
+		var value []byte
+		for _, n := range numbers {
+			value = record.BeginOutgoing(value, key, to, n)
+			start := len(value)
+			value, _ = proto.MarshalOptions{}.MarshalAppend(value, &storev1.MessageRecord{Kind: "Box", Key: "k", OriginNumber: n})
+			record.EndOutgoing(value, start)
+		}
+		k := record.AppendParcelKey(nil, key)
+		records.put(shard, k, record.AppendOutboxValue(nil, k, value))
+	}
+	parcel(from, 9, to, 1, 2, 3)
+	parcel(from, 8, to, 4)
+	parcel(to, 20, record.Carryover, 20, 21)
+	records.put(to, record.AppendTakenBlockKey(nil, from), record.AppendTaken(nil, from, 1))
+	records.put(to, record.AppendTakenBlockKey(nil, record.Carryover), record.AppendTaken(nil, record.Carryover, 20))
+	out, err := newScanner(&records).Export(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Box", Limit: 10})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []uint64
+	for _, m := range out.GetKeys()[0].GetMessages() {
+		got = append(got, m.GetOriginNumber())
+	}
+	if want := []uint64{21, 2, 3, 4}; !slices.Equal(got, want) {
+		t.Errorf("the export has the messages %v, want %v", got, want)
+	}
+}
+
 func TestExportRejectsCursorOfOtherKind(t *testing.T) {
 	t.Parallel()
 	_, err := newScanner(new(table)).Export(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Box", After: "Other/k", Limit: 10})

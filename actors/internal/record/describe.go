@@ -30,7 +30,7 @@ func Describe(key []byte) string {
 	case table == TableFragment:
 		return "some holders or waiters of a lock"
 	case table == TableOutbox:
-		return "an outgoing message"
+		return "some messages in transit"
 	}
 	if timer, err := ParseTimerKey(key); err == nil {
 		return fmt.Sprintf("a timer of %q", timer.Kind+"/"+timer.Key)

@@ -22,7 +22,8 @@
 //	'q' ticket                      a task that is waiting for a slot or running
 //	'r'                             a random text that is replaced if the shard loses commits
 //	'w' number                      a range of entries that waits for the sweep
-//	'x' shard number                a message in the outbox, addressed to that shard
+//	'x' shard number                a parcel of messages if shard is 0xffffffff, and else one message to that shard; see outbox.go
+//	'y' block                       the highest message numbers accepted from 64 shards; the block takes 2 bytes
 //	'y' shard                       the highest message number accepted from that shard
 //	'z'                             the time at which the grains were paused
 //

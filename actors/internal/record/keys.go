@@ -135,34 +135,6 @@ func ParseMailKey(b []byte) (kind, key string, ok bool) {
 	return string(kindName), string(keyName), true
 }
 
-// AppendOutboxKey appends the key of an outgoing message that is addressed to the given shard.
-func AppendOutboxKey(b []byte, to uint32, number uint64) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(append(b, TableOutbox), to), number)
-}
-
-// ParseOutboxKey parses the key of an outgoing message. It returns false if b is not such a key.
-func ParseOutboxKey(b []byte) (to uint32, number uint64, ok bool) {
-	if len(b) != 1+4+8 || b[0] != TableOutbox {
-		return 0, 0, false
-	}
-	return binary.BigEndian.Uint32(b[1:]), binary.BigEndian.Uint64(b[5:]), true
-}
-
-// AppendTakenKey appends the key of the record that holds the highest message number accepted from
-// the given shard.
-func AppendTakenKey(b []byte, from uint32) []byte {
-	return binary.BigEndian.AppendUint32(append(b, TableTaken), from)
-}
-
-// ParseTaken parses a record of TableTaken. It returns false if key and value are not such a
-// record.
-func ParseTaken(key, value []byte) (from uint32, highest uint64, ok bool) {
-	if len(key) != 1+4 || key[0] != TableTaken || len(value) != 8 {
-		return 0, 0, false
-	}
-	return binary.BigEndian.Uint32(key[1:]), binary.BigEndian.Uint64(value), true
-}
-
 // PrefixEnd returns the lowest key that is greater than every key with the given prefix, or nil
 // if there is no such key.
 func PrefixEnd(prefix []byte) []byte {

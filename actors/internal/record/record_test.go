@@ -33,12 +33,9 @@ func TestKeyLayout(t *testing.T) {
 
 func TestParseMessageKeys(t *testing.T) {
 	t.Parallel()
-	mail, outbox := record.AppendMailKey(nil, "Box", "k", 258), record.AppendOutboxKey(nil, 7, 258)
+	mail := record.AppendMailKey(nil, "Box", "k", 258)
 	if kind, key, ok := record.ParseMailKey(mail); !ok || kind != "Box" || key != "k" {
 		t.Errorf("ParseMailKey = %q, %q, %v", kind, key, ok)
-	}
-	if to, number, ok := record.ParseOutboxKey(outbox); !ok || to != 7 || number != 258 {
-		t.Errorf("ParseOutboxKey = %d, %d, %v", to, number, ok)
 	}
 	for n := 1; n < len(mail); n++ {
 		if _, _, ok := record.ParseMailKey(mail[:n]); ok {

@@ -91,6 +91,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_messages_total", "", "messages between grains, including reminders, that were applied or refused"},
 	{"quern_shard_messages_overflowed_total", "", "messages that went [only to disk](messages.md#backpressure), because their recipient was stuck or full"},
 	{"quern_shard_messages_ahead_total", "", "messages that went to another shard of the node without waiting for a commit"},
+	{"quern_shard_messages_carried_total", "", "those of them that were still waiting at the next commit, which stored them"},
 	{"quern_shard_message_delay_seconds", "", "histogram of the time from when a message was sent or due until it was applied or refused"},
 	{"quern_shard_message_failures_total", "", "failures of message handlers; the message is retried"},
 	{"quern_shard_messages_refused_total", "", "messages that were refused and returned to their senders"},

@@ -80,7 +80,7 @@ func allGoals() (goals []*goal) {
 	add(func(p plan) bool { return p.has(&loseTarget) && p.replica.LogKeepBytes == shortLog }, closedGap, refusedTime)
 	add(func(p plan) bool { return p.continuous != nil && restores(p) }, wentBack)
 	add(func(p plan) bool { return p.has(&makeReadOnly) }, frozenAccounts)
-	add(func(p plan) bool { return p.uses(favorsJoints) && p.uses(onLeader) && p.lanes == 0 }, leaderJoint, fencedJoint, struckJoint, messageAhead)
+	add(func(p plan) bool { return p.uses(favorsJoints) && p.uses(onLeader) && p.lanes == 0 }, leaderJoint, fencedJoint, struckJoint, messageAhead, carriedMessage)
 	add(func(p plan) bool { return p.uses(onLeader) && p.lanes > 0 }, soleOwnerLost)
 	add(func(p plan) bool { return p.lanes == 0 && !p.uses(onLeader) }, replicatedJoint, heldGrains)
 	add(func(p plan) bool { return p.uses(favorsJoints) && p.entryCache != 1 }, fetchedEntries)

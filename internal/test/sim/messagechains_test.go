@@ -3,15 +3,20 @@ package sim_test
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
 )
 
-const messageAhead path = "message that ran ahead"
+const (
+	messageAhead   path = "message that ran ahead"
+	carriedMessage path = "message that was carried over a commit"
+)
 
 // messageChains is the workload for messages that run ahead. The first station numbers the batons, and each station passes
-// them to the next. They come in bursts, so that some run ahead while others are in an outbox.
+// them to the next. They come in bursts, so that some run ahead while others are in an outbox. Time stands still
+// while handlers run, so the stations sometimes linger. A commit then finds batons in the queues.
 type messageChains struct {
 	world *world
 	// Each round has its own keys, because a restore undoes calls.
@@ -21,6 +26,9 @@ type messageChains struct {
 const (
 	stations     = 6
 	batonsInARow = 4
+	// A call starts up to batonsAtOnce batons, and a station lingers with one in lingersEvery.
+	batonsAtOnce = 4
+	lingersEvery = 29
 )
 
 type station struct {
@@ -29,6 +37,7 @@ type station struct {
 	Disorder string
 }
 
+// A baton for the first station has the number of batons to start.
 type baton struct{ Round, Station, Number int }
 
 var (
@@ -38,15 +47,25 @@ var (
 
 func stationKey(round, n int) string { return fmt.Sprint("station-", round, "-", n) }
 
+func (s *station) take(t *grains.Turn, b baton) {
+	s.Batons++
+	if b.Station > 0 && b.Number != s.Batons && s.Disorder == "" {
+		s.Disorder = fmt.Sprintf("baton %d arrived instead of %d", b.Number, s.Batons)
+	}
+	if next := b.Station + 1; next < stations {
+		passBaton.Send(t, stationKey(b.Round, next), baton{b.Round, next, s.Batons})
+	}
+	if b.Station > 0 && s.Batons%lingersEvery == b.Station {
+		time.Sleep(1500 * time.Microsecond)
+	}
+}
+
 func stationKind() *grains.Kind {
 	return grains.New("Station",
 		grains.OnWrite(passBaton, func(s *station, t *grains.Turn, b baton) (none, error) {
-			s.Batons++
-			if b.Station > 0 && b.Number != s.Batons && s.Disorder == "" {
-				s.Disorder = fmt.Sprintf("baton %d arrived instead of %d", b.Number, s.Batons)
-			}
-			if next := b.Station + 1; next < stations {
-				passBaton.Send(t, stationKey(b.Round, next), baton{b.Round, next, s.Batons})
+			s.take(t, b)
+			for n := 1; b.Station == 0 && n < b.Number; n++ {
+				s.take(t, b)
 			}
 			return none{}, nil
 		}),
@@ -59,9 +78,9 @@ func (l *messageChains) begin() int {
 }
 
 func (l *messageChains) operate(k *worker) {
-	for range batonsInARow {
+	for i := range batonsInARow {
 		k.try(func(ctx context.Context) error {
-			_, err := passBaton.Call(ctx, k.client, stationKey(l.rounds, 0), baton{Round: l.rounds})
+			_, err := passBaton.Call(ctx, k.client, stationKey(l.rounds, 0), baton{Round: l.rounds, Number: 1 + i%batonsAtOnce})
 			return err
 		})
 	}

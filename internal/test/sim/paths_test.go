@@ -13,6 +13,7 @@ const (
 // nodePaths has the paths that only the metrics of a node show.
 var nodePaths = map[path]reach.Path{
 	messageAhead:      reach.MessageAhead,
+	carriedMessage:    reach.Carryover,
 	overflowedMessage: reach.Overflow,
 	fetchedEntries:    reach.Fetch,
 	heldGrains:        reach.Holds,

@@ -82,10 +82,20 @@ func TestTornJointsAreNoticed(t *testing.T) {
 	t.Errorf("not noticed in %d runs", enough)
 }
 
+// TestRepeatedCarryoverIsNoticed checks that the stations notice a message that is applied twice from a parcel.
+func TestRepeatedCarryoverIsNoticed(t *testing.T) {
+	noticeAtStations(t, bug{store: forgetCarried}, "arrived instead of")
+}
+
 // TestOrphanedMessagesAreNoticed checks that the stations notice a message that is applied without its sender's commit.
 func TestOrphanedMessagesAreNoticed(t *testing.T) {
-	const enough = 10
-	b := bug{store: refuseSenders}
+	noticeAtStations(t, bug{store: refuseSenders}, "the next station")
+}
+
+// noticeAtStations plants a bug in a standalone node, and expects a violation with the given text.
+func noticeAtStations(t *testing.T, b bug, text string) {
+	t.Helper()
+	const enough = 20
 	for seed, runs := uint64(standaloneSeeds), 0; runs < enough; seed++ {
 		p := drawPlan(seed)
 		if p.shards == 1 || p.uses(memoryStore) || !b.fits(p) {
@@ -94,7 +104,7 @@ func TestOrphanedMessagesAreNoticed(t *testing.T) {
 		runs++
 		p.standalone.bug = b
 		for _, violation := range runHere(t, p, io.Discard, func() {}).Violations {
-			if strings.Contains(violation, "the next station") {
+			if strings.Contains(violation, text) {
 				t.Logf("noticed in run %d: %s", runs, violation)
 				return
 			}
@@ -291,6 +301,16 @@ func swapDrops(inner storage.Store) storage.Store {
 func forgetWaits(inner storage.Store) storage.Store {
 	return rewriting(inner, func(b storage.Batch) []storage.Record {
 		return slices.DeleteFunc(slices.Clone(b.Records), func(r storage.Record) bool { return r.Key[0] == 't' && bytes.Contains(r.Key, []byte("spring-")) })
+	})
+}
+
+// forgetCarried returns a store that keeps its parcels, but not how far a shard has accepted its carryover.
+func forgetCarried(inner storage.Store) storage.Store {
+	const parcel, acceptedCarryover = "x\xff\xff\xff\xff", "y\x04\x00"
+	return rewriting(inner, func(b storage.Batch) []storage.Record {
+		return slices.DeleteFunc(slices.Clone(b.Records), func(r storage.Record) bool {
+			return string(r.Key) == acceptedCarryover || (r.Delete && bytes.HasPrefix(r.Key, []byte(parcel)))
+		})
 	})
 }
 

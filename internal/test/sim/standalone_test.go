@@ -72,7 +72,7 @@ func TestStandalone(t *testing.T) {
 	}
 	// Without these paths, which most suitable runs take, the checks would pass for the wrong reason.
 	for _, p := range []path{
-		repeatedNumber, inlineCommand, jointCommit, messageAhead, passedWait, overflowedMessage, mergedPage, peekedRow, stampedPoll,
+		repeatedNumber, inlineCommand, jointCommit, messageAhead, carriedMessage, passedWait, overflowedMessage, mergedPage, peekedRow, stampedPoll,
 	} {
 		if taken[p] == 0 && os.Getenv(seeds.Variable) == "" && !t.Failed() {
 			t.Errorf("no run has had a %s", p)

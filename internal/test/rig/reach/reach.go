@@ -23,6 +23,7 @@ const (
 	Fetch        Path = "quern_shard_transaction_fetches_total"
 	Holds        Path = "quern_shard_transactions_with_holds_total"
 	MessageAhead Path = "quern_shard_messages_ahead_total"
+	Carryover    Path = "quern_shard_messages_carried_total"
 	Overflow     Path = "quern_shard_messages_overflowed_total"
 )
 

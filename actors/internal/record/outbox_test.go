@@ -1,0 +1,68 @@
+package record_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+const (
+	parcelKey   = "x\xff\xff\xff\xff\x00\x00\x00\x00\x00\x00\x01\x02"
+	firstOfTwo  = "\x07\x00\x00\x00\x00\x02ab"
+	parcelValue = firstOfTwo + "\x80\x80\x04\x03\x00\x00\x00\x01c"
+)
+
+func TestLayoutOfAParcel(t *testing.T) {
+	t.Parallel()
+	var value []byte
+	for _, m := range []record.Outgoing{{To: 7, Number: 258, Message: []byte("ab")}, {To: record.Carryover, Number: 256, Message: []byte("c")}} {
+		value = record.BeginOutgoing(value, 258, m.To, m.Number)
+		start := len(value)
+		value = append(value, m.Message...)
+		record.EndOutgoing(value, start)
+	}
+	if key := record.AppendParcelKey(nil, 258); string(key) != parcelKey || string(value) != parcelValue {
+		t.Errorf("the parcel is %q: %q", key, value)
+	}
+}
+
+func TestBothFormsOfOutgoingMessagesAreRead(t *testing.T) {
+	t.Parallel()
+	list, err := record.ParseOutbox([]byte(parcelKey), []byte("\x11\x40"+parcelValue)) // a block of 17 bytes, as one literal
+	if err != nil {
+		t.Fatal(err)
+	}
+	list, err = record.AppendOutgoing(list, record.AppendOutboxKey(nil, 3, 9), []byte("d"))
+	if got := fmt.Sprint(list); err != nil || got != "[{7 258 [97 98]} {65536 256 [99]} {3 9 [100]}]" {
+		t.Errorf("got %s, %v", got, err)
+	}
+	for n := 1; n < len(parcelValue); n++ {
+		if _, err := record.AppendOutgoing(nil, []byte(parcelKey), []byte(parcelValue[:n])); err == nil && n != len(firstOfTwo) {
+			t.Errorf("the truncated parcel %q was accepted", parcelValue[:n])
+		}
+	}
+}
+
+func TestArrivalsFollowTheHigherOfBothForms(t *testing.T) {
+	t.Parallel()
+	records := map[string]string{
+		"1 y\x00\x01":         "\x01\x00\x00\x00\x00\x00\x00\x00\x05\x02\x00\x00\x00\x00\x00\x00\x00\x05",
+		"1 y\x00\x00\x00\x41": "\x00\x00\x00\x00\x00\x00\x00\x03",
+		"1 y\x00\x00\x00\x42": "\x00\x00\x00\x00\x00\x00\x00\x07",
+		"9 y\x04\x00":         string(record.AppendTaken(nil, record.Carryover, 4)),
+	}
+	arrivals := record.Arrivals{Read: func(shard uint32, key []byte) ([]byte, error) {
+		return []byte(records[fmt.Sprintf("%d %s", shard, key)]), nil
+	}}
+	for _, row := range []struct {
+		from, to uint32
+		highest  uint64
+	}{{65, 1, 5}, {66, 1, 7}, {67, 1, 0}, {65, 2, 0}, {9, record.Carryover, 4}} {
+		for _, number := range []uint64{row.highest, row.highest + 1} {
+			if got, err := arrivals.Has(row.from, record.Outgoing{To: row.to, Number: number}); err != nil || got != (number == row.highest) {
+				t.Errorf("%+v: message %d has arrived: %t, %v", row, number, got, err)
+			}
+		}
+	}
+}
