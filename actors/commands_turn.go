@@ -185,12 +185,13 @@ func (r *commandRunner) leaveRest() {
 // needsOperation reports whether the error of a handler means that the command has to wait, which
 // only a single operation can do.
 func needsOperation(err error) bool {
-	switch err.(type) {
-	case kind.Rerun, *Parked:
+	switch stopOf(err) {
+	case parks, runsQuery, lacksEntry, lacksInbox, needsSingle:
 		return true
-	default:
-		return err == errInboxUnread || err == kind.ErrMail || err == kind.ErrDeferred //nolint:errorlint // as above
+	case runsSlow: // the command fails with SLOW
+	case hasResult, lacksRoom: // only a message lacks room
 	}
+	return false
 }
 
 // abandonCommands ends the turn of a slice whose handler will not return to it. The running command
@@ -221,7 +222,7 @@ type commandChange struct{ grain, client *grain }
 
 // fail makes err the result of a command.
 func (b *commandBatch) fail(cmd *op.Command, err error) {
-	if _, slow := err.(kind.Slow); slow {
+	if stopOf(err) == runsSlow {
 		err = errSlow
 	}
 	cmd.Reply, cmd.Err = cmd.Reply[:0], asFailure(err)

@@ -92,10 +92,17 @@ func (s *shard) expireUserGrain(g *grain, c *call) error {
 		return nil
 	}
 	err := s.runExpiry(g, nil)
-	rerun, missed := err.(kind.Rerun)
-	if !missed {
-		return expiryFailed(err)
+	switch stopOf(err) {
+	case lacksEntry:
+		return s.rerunExpiry(g, slowOf(err))
+	case hasResult, lacksInbox:
+	case parks, runsSlow, runsQuery, lacksRoom, needsSingle: // an expiry runs no handler of the program
 	}
+	return expiryFailed(err)
+}
+
+// rerunExpiry continues an expiry off the shard, and returns the error for the calls that need the grain.
+func (s *shard) rerunExpiry(g *grain, rerun kind.Slow) error {
 	name := g.kind.kind.Name()
 	own := s.newWork(s.rt.catalog.StoredIndex(name), g.key, expiryRerun{}, nil)
 	own.accepted = true

@@ -158,16 +158,8 @@ func (m *turnMeter) suspend() {
 // continues reports whether a turn's error means that the handler has no outcome yet. It then
 // continues as a slow handler, or runs again once its data is loaded, the cluster is ready or its wait ends.
 func continues(err error) bool {
-	if err == errInboxUnread || err == kind.ErrDeferred { //nolint:errorlint // they are returned bare
-		return true
-	}
-	if e, ok := err.(*failure.Error); ok {
-		return e.Reason == failure.Moving
-	}
-	_, slow := err.(kind.Slow)
-	_, waits := err.(*Parked)
-	_, undone := err.(*noRoom)
-	return slow || waits || undone
+	e, _ := err.(*failure.Error)
+	return stopOf(err) != hasResult || (e != nil && e.Reason == failure.Moving)
 }
 
 // outcomeOf classifies the error of a run. An invalid request counts as refused, because the fault

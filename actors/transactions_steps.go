@@ -85,14 +85,15 @@ var errQueryStep = failure.New(failure.InvalidField, "the method is a query meth
 
 // ran records the result of a step's handler.
 func (k *stepRun) ran(i int, changed bool, err error) {
-	_, slow := err.(kind.Slow)
-	_, again := err.(kind.Rerun)
-	_, queries := err.(kind.Query)
+	switch stopOf(err) {
+	case runsQuery:
+		err = errQueryStep
+	case runsSlow:
+		err = errSlowStep
+	case hasResult, lacksEntry, lacksInbox: // see transactions.runAll
+	case parks, lacksRoom, needsSingle: // a step never waits, so it fails
+	}
 	switch {
-	case queries:
-		k.fail(i, errQueryStep)
-	case slow && !again:
-		k.fail(i, errSlowStep)
 	case err != nil:
 		k.fail(i, err)
 	case changed:
@@ -103,13 +104,10 @@ func (k *stepRun) ran(i int, changed bool, err error) {
 }
 
 // missed reports whether a handler needs entries that are not in memory.
-func (k *stepRun) missed() bool {
-	_, again := k.err.(kind.Rerun)
-	return again
-}
+func (k *stepRun) missed() bool { return stopOf(k.err) == lacksEntry }
 
 // lacksInbox reports whether the steps need the grain's inbox, which is not in memory.
-func (k *stepRun) lacksInbox() bool { return k.err == errInboxUnread } //nolint:errorlint // refuseSend returns it bare
+func (k *stepRun) lacksInbox() bool { return stopOf(k.err) == lacksInbox }
 
 // runSteps runs the steps on a grain that is neither held nor busy. If they succeed, their effects are pending.
 // Otherwise the grain is unchanged.

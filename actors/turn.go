@@ -139,16 +139,16 @@ func unencodedReply(cause error) error {
 // hasToWait reports whether err means that the call has no result yet. If so, hasToWait arranges
 // for the call to get another turn.
 func (s *shard) hasToWait(g *grain, c *call, err error, before int, changed, resumed bool) bool {
-	switch waits := err.(type) {
-	case *Parked:
-		s.waits.parkedTurn(g, c, waits, before, changed, resumed)
-	case kind.Slow:
-		s.waits.beginSlow(g, c, waits, nil)
-	default:
-		if err != errInboxUnread { //nolint:errorlint // as above
-			return false
-		}
+	switch stopOf(err) {
+	case parks:
+		wait, _ := err.(*Parked)
+		s.waits.parkedTurn(g, c, wait, before, changed, resumed)
+	case runsSlow, runsQuery, lacksEntry:
+		s.waits.beginSlow(g, c, slowOf(err), nil)
+	case lacksInbox:
 		s.mail.awaitInbox(g, c)
+	case hasResult, lacksRoom, needsSingle: // only a message lacks room, and c is a single operation
+		return false
 	}
 	return true
 }

@@ -113,9 +113,8 @@ func (wt *waits) giveUp(t *Ticket) {
 // mayPark reports whether err asks to park the call, and the call may be parked. A call may be
 // parked only if it is a single operation and its kind can cancel the wait.
 func (wt *waits) mayPark(g *grain, c *call, command proto.Message, err error) bool {
-	_, parks := err.(*Parked)
 	_, cancels := g.state.(Canceler)
-	return parks && cancels && command != nil && c.steps == nil && c.runner == nil
+	return stopOf(err) == parks && cancels && command != nil && c.steps == nil && c.runner == nil
 }
 
 var errWaitTimeout = failure.New(failure.DeadlineExceeded, "deadline exceeded while the operation was waiting; its request was withdrawn")
@@ -283,8 +282,8 @@ func (wt *waits) endParked(c *call, err *failure.Error) {
 	s := wt.shard
 	g := c.parking.grain
 	c.epoch = s.ownership.epoch()
-	wt.unpark(c)                                                                                         // do this first, before anything can complete the call
-	if broken := s.expire(g, c); broken != nil && broken != errInboxUnread && !s.mail.delayedExpiry(g) { //nolint:errorlint // expire returns it bare
+	wt.unpark(c) // do this first, before anything can complete the call
+	if broken := s.expire(g, c); broken != nil && stopOf(broken) != lacksInbox && !s.mail.delayedExpiry(g) {
 		s.rt.log.Warn("cannot expire state", slog.Any("shard", s.id), slog.Any("err", broken))
 	}
 	wt.abandonWait(c)
