@@ -20,6 +20,7 @@ type kindInfo struct {
 	plain    bool // the kind's calls never wait for a wake-up, and the kind has no switches and is not a Composer
 	keeps    bool // the kind declares collections, or may have done so before it was dropped
 	tasks    bool // the kind has tasks
+	slow     bool // the kind has slow handlers
 
 	repeatable []string // the write methods that are harmless to run twice
 	switches   []string // the methods that must succeed on a full disk
@@ -62,6 +63,7 @@ func newKindInfo(k Kind) kindInfo {
 		}
 	}
 	info.tasks = len(taskNames(k)) > 0
+	info.slow = len(slowMethods(k)) > 0
 	info.plain = !info.parks && info.composer == nil && len(info.switches) == 0
 	return info
 }
@@ -140,6 +142,11 @@ func taskNames(k Kind) []string {
 // keepsCollections reports whether any kind declares collections.
 func (t kindTable) keepsCollections() bool {
 	return slices.ContainsFunc(t, func(k kindInfo) bool { return k.keeps })
+}
+
+// needsSlots reports whether any kind has tasks or slow handlers.
+func (t kindTable) needsSlots() bool {
+	return slices.ContainsFunc(t, func(k kindInfo) bool { return k.tasks || k.slow })
 }
 
 // hasTasks reports whether any kind has tasks.

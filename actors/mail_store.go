@@ -165,6 +165,9 @@ func (ml *mail) encodeInbox(f *commit.Buffer, g *grain, ib *inbox) error {
 	if ml.isExpiring(g, ib) {
 		due = ml.dueWhileExpiring(g, ib)
 	}
+	if ib.slotWait != nil {
+		due = s.waits.encodeSlotWait(f, g, ib, due)
+	}
 	if ib.timerUnsure && ib.timer == due {
 		ib.timer = 0 // Write the timer again.
 	}

@@ -83,7 +83,7 @@ const (
 // start is called when the shard begins to serve. The stored queue holds both the tasks that were
 // waiting and the tasks that were running when the last activation ended.
 func (ts *tasks) start() {
-	if ts.shard.rt.kinds.hasTasks() {
+	if ts.shard.rt.kinds.needsSlots() {
 		ts.loadProof()
 	}
 }
@@ -192,6 +192,7 @@ func (ts *tasks) forget(a *taskAttempt) {
 	delete(ts.attempts, a.run.Ticket)
 	ts.count.Add(-1)
 	a.mark.End()
+	a.slot.Free()
 	if a.stage == attemptLoading {
 		ts.loading--
 	} else {
@@ -363,7 +364,7 @@ func (ts *tasks) checkDeadline(a *taskAttempt, now int64) {
 
 // busy reports whether RunUntilIdle must wait for the tasks.
 func (ts *tasks) busy() bool {
-	if ts.queue.reads > 0 || (ts.queue.awaitsSlot() && ts.shard.rt.taskSlots.Handing()) {
+	if ts.queue.reads > 0 || ts.queue.expectsSlot() {
 		return true
 	}
 	now := time.Since(clockOrigin)

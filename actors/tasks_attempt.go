@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime/debug"
-	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/isolation/crashes"
@@ -30,7 +29,7 @@ type taskAttempt struct {
 	intents    intentLog
 	context    workers.ExpiringContext
 	slotQueue  *taskpool.SlotQueue // the slot queue for which the slot was taken
-	hasSlot    atomic.Bool
+	slot       taskpool.Slot
 	trace      *crashes.Trace // usually nil
 	// result belongs to the attempt's goroutine.
 	result struct {
@@ -82,7 +81,7 @@ func (ts *tasks) newAttempt(slotQueue *taskpool.SlotQueue, kindIndex int, key st
 	a := &taskAttempt{activation: ts.shard.activation, kindIndex: kindIndex, slotQueue: slotQueue}
 	a.run.Key, a.run.Ticket = key, ticket
 	a.context.TellsCause = true
-	a.hasSlot.Store(true)
+	a.slot.Init(slotQueue)
 	if ts.attempts == nil {
 		ts.attempts = make(map[uint64]*taskAttempt)
 	}
@@ -117,6 +116,8 @@ func (a *taskAttempt) turn(s *shard, g *grain, c *call) {
 	ib := g.inbox()
 	switch msg := ib.queuedTask(a.run.Ticket); {
 	case !ts.current(a), a.canceled:
+	case a.slotQueue.Pool() == &s.rt.handlerSlots:
+		s.waits.useSlot(g, a)
 	case msg == nil:
 		if !g.is(dirty | committing) { // an earlier release may have canceled the task without deleting its entry
 			s.gate.deleteRecord(record.AppendTaskQueueKey(nil, a.run.Ticket))
@@ -179,6 +180,7 @@ func (ts *tasks) claim(a *taskAttempt, g *grain, msg *message) {
 	a.intents.init(s, a.kindIndex, run.Key, run.Attempt == 1)
 	a.intents.attempt = a
 	run.Intents = &a.intents
+	a.slot.Begin(&run.SlowRun, len(run.Request))
 	ts.note(taskTransition{a, g, stepClaim})
 }
 
@@ -210,6 +212,9 @@ func (a *taskAttempt) Work() {
 		a.context.Span.End(err)
 		a.context.End()
 		a.run.Locals.End()
+		if err == nil {
+			a.slot.Settle(len(reply))
+		}
 		a.releaseSlot(failed)
 		a.activation.owner.rt.taskSlots.Leave()
 		a.activation.postAndHost(func() { a.activation.tasks.returned(a, reply, err) }, returned)
@@ -267,13 +272,7 @@ func (ts *tasks) report(a *taskAttempt) {
 
 // releaseSlot gives up the attempt's slot, and reports whether the attempt still had it. Any
 // goroutine may call it.
-func (a *taskAttempt) releaseSlot(failed bool) bool {
-	had := a.hasSlot.Swap(false)
-	if had {
-		a.activation.owner.rt.taskSlots.Release(a.slotQueue, failed)
-	}
-	return had
-}
+func (a *taskAttempt) releaseSlot(failed bool) bool { return a.slot.Release(failed) }
 
 // abandon takes the slot from an attempt whose context has ended, unless the task's function has
 // returned. Any goroutine may call it.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"strings"
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/proof"
@@ -23,6 +24,9 @@ import (
 // their labels, so that no task waits behind tasks of another name. A subqueue that is full only remembers
 // the range of the entries that it has skipped, and reads that range again when it has room. The next
 // activation inherits the subqueues; see tasks_proof.go.
+//
+// The queue also has an entry for each grain whose next message waits for a slot; see waits_slots.go. The attempt
+// of such an entry ends as soon as the grain is loaded.
 
 const (
 	// These times are in milliseconds; see tasks.rescan and tasks.rescanIfDue.
@@ -48,9 +52,9 @@ type taskQueue struct {
 
 func (q *taskQueue) committed() { q.more, q.added = q.more || q.added, false }
 
-// awaitsSlot reports whether a subqueue has asked for a slot and has not received it yet.
-func (q *taskQueue) awaitsSlot() bool {
-	return slices.ContainsFunc(q.subqueues, func(l *taskSubqueue) bool { return l.waiting })
+// expectsSlot reports whether a slot may be on its way to a subqueue.
+func (q *taskQueue) expectsSlot() bool {
+	return slices.ContainsFunc(q.subqueues, func(l *taskSubqueue) bool { return l.waiting && l.slotQueue.Pool().Handing() })
 }
 
 // scanning reports whether the shard knows of entries that it has not tried to start yet.
@@ -79,10 +83,7 @@ func (ts *tasks) enqueue(g *grain, msg *message) {
 	s := ts.shard
 	kindIndex := s.rt.catalog.StoredIndex(g.kind.kind.Name())
 	slotQueue := s.rt.taskSlots.Find(kindIndex, msg.handler()).SlotQueue(msg.label().Retry)
-	if l := ts.queue.subqueue(slotQueue); l != nil && l.HasEntries() {
-		return
-	}
-	if !ts.mayStart() || !ts.hasRoom(slotQueue) || !s.rt.taskSlots.Take(slotQueue, nil) {
+	if !ts.mayStart() || !ts.hasRoom(slotQueue) || !ts.takeSlot(slotQueue) {
 		return
 	}
 	a := ts.newAttempt(slotQueue, kindIndex, g.key, msg.GetTask().GetTicket())
@@ -94,6 +95,12 @@ func (ts *tasks) enqueue(g *grain, msg *message) {
 	default:
 		ts.claim(a, g, msg)
 	}
+}
+
+// takeSlot takes a slot, unless none is free or an earlier entry is known to be waiting. It reports whether it has.
+func (ts *tasks) takeSlot(slotQueue *taskpool.SlotQueue) bool {
+	l := ts.queue.subqueue(slotQueue)
+	return (l == nil || !l.HasEntries()) && slotQueue.Pool().Take(slotQueue, nil)
 }
 
 // encodeEntry adds to the commit the records that keep the queue consistent with a task.
@@ -109,15 +116,21 @@ func (ts *tasks) encodeEntry(f *commit.Buffer, g *grain, msg *message) {
 		f.Arena = record.AppendTaskQueueKey(f.Arena, msg.storedTicket)
 		f.Add(start, len(f.Arena), true)
 	}
-	if start := len(f.Arena); ticket != 0 {
-		f.Arena = record.AppendTaskQueueKey(f.Arena, ticket)
-		middle := len(f.Arena)
-		f.Arena = record.AppendTaskQueueValue(f.Arena, g.kind.kind.Name(), g.key)
-		f.Add(start, middle, false)
-		ts.queue.added = ts.queue.added || ts.attempts[ticket] == nil
+	if ticket != 0 {
+		ts.putEntry(f, g, ticket)
 	}
 	ts.encodeLabel(f, g, msg, ticket)
 	msg.storedTicket = ticket
+}
+
+// putEntry adds an entry of the queue to the commit.
+func (ts *tasks) putEntry(f *commit.Buffer, g *grain, ticket uint64) {
+	start := len(f.Arena)
+	f.Arena = record.AppendTaskQueueKey(f.Arena, ticket)
+	middle := len(f.Arena)
+	f.Arena = record.AppendTaskQueueValue(f.Arena, g.kind.kind.Name(), g.key)
+	f.Add(start, middle, false)
+	ts.queue.added = ts.queue.added || ts.attempts[ticket] == nil
 }
 
 // encodeLabel adds to the commit the records that move a task's label to the given ticket, which may be 0.
@@ -130,12 +143,18 @@ func (ts *tasks) encodeLabel(f *commit.Buffer, g *grain, msg *message, ticket ui
 		f.Arena = record.AppendTaskLabelKey(f.Arena, msg.storedTicket)
 		f.Add(start, len(f.Arena), true)
 	}
-	if start := len(f.Arena); ticket != 0 {
-		f.Arena = record.AppendTaskLabelKey(f.Arena, ticket)
-		middle := len(f.Arena)
-		f.Arena = label.Append(f.Arena)
-		f.Add(start, middle, false)
+	if ticket != 0 {
+		putLabel(f, ticket, label)
 	}
+}
+
+// putLabel adds the label of an entry to the commit.
+func putLabel(f *commit.Buffer, ticket uint64, label record.TaskLabel) {
+	start := len(f.Arena)
+	f.Arena = record.AppendTaskLabelKey(f.Arena, ticket)
+	middle := len(f.Arena)
+	f.Arena = label.Append(f.Arena)
+	f.Add(start, middle, false)
 }
 
 // entryBytes returns the size of the records that encodeEntry writes for a new task.
@@ -200,6 +219,9 @@ func (ts *tasks) slotQueueFor(class proof.TaskClass) *taskpool.SlotQueue {
 	if kindIndex < 0 {
 		return nil
 	}
+	if method, ok := strings.CutPrefix(class.Task, handlerLabel); ok {
+		return rt.handlerSlots.Find(kindIndex, method).SlotQueue(false)
+	}
 	return rt.taskSlots.Find(kindIndex, class.Task).SlotQueue(class.Retry)
 }
 
@@ -243,7 +265,7 @@ func (q *taskQueue) forgetSkipped() {
 // as they do if a grain cannot be loaded.
 func (ts *tasks) rescan() {
 	s, q := ts.shard, &ts.queue
-	if q.rescanAt != 0 || !s.rt.kinds.hasTasks() {
+	if q.rescanAt != 0 || !s.rt.kinds.needsSlots() {
 		return
 	}
 	q.rescanDelay = backoff.Grow(q.rescanDelay, taskRetry, lastRescanDelay)
@@ -289,7 +311,7 @@ func (l *taskSubqueue) unused() bool { return !l.HasEntries() && !l.reading && !
 func (l *taskSubqueue) advance() {
 	ts := &l.activation.tasks
 	for !l.waiting && l.skipToWaiting() && l.mayLoad() {
-		l.waiting = !ts.shard.rt.taskSlots.Take(l.slotQueue, l)
+		l.waiting = !l.slotQueue.Pool().Take(l.slotQueue, l)
 		if !l.waiting {
 			l.startNext()
 		}
@@ -311,14 +333,14 @@ func (l *taskSubqueue) mayLoad() bool {
 // GrantSlot delivers the slot that the subqueue has asked for. activation.post would lose the slot if the
 // activation had ended.
 func (l *taskSubqueue) GrantSlot() {
-	s := l.activation.owner
+	s, pool := l.activation.owner, l.slotQueue.Pool()
 	s.box.post(func() {
-		s.rt.taskSlots.Arrived()
+		pool.Arrived()
 		l.waiting = false
 		if s.activation == l.activation && s.tasks.mayStart() && l.skipToWaiting() {
 			l.startNext()
 		} else {
-			s.rt.taskSlots.Release(l.slotQueue, false)
+			pool.Release(l.slotQueue, false)
 		}
 	})
 }

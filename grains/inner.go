@@ -112,11 +112,12 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 	op.Info = t.infoFor(ctx, op)
 	if to != nil && !op.Method.Write {
 		send := func() error {
-			err := to.Invoke(ctx, op)
+			err := t.send(ctx, to, op)
 			t.run.NoteError(err)
 			return err
 		}
 		if w != nil { // through Afresh
+			t.noteQuestion(op)
 			return send()
 		}
 		return t.read(ctx, to, op, send)
@@ -166,6 +167,14 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 		return err
 	}
 	return t.invoke(ctx, to, from, op, nil)
+}
+
+// send makes a call, and lets the runtime see how long the run waits for it.
+func (t *innerCalls) send(ctx context.Context, to handles.Invoker, op *handles.Operation) error {
+	round := t.run.BeginCall()
+	err := to.Invoke(ctx, op)
+	t.run.EndCall(round, err)
+	return err
 }
 
 // maxReplacements is how many different requests may follow a refused one at the same position among a run's writes.
@@ -241,7 +250,7 @@ func (t *innerCalls) invokeSigned(ctx context.Context, to handles.Invoker, by *q
 		signed.KeptFor = t.run.Message
 	}
 	undo := t.sign(by, &signed, w.idempotencyKey)
-	err := to.Invoke(ctx, &signed)
+	err := t.send(ctx, to, &signed)
 	op.Method, op.Origin = signed.Method, signed.Origin
 	if err == nil { // after an error the request may still be in use
 		undo()

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"slices"
 	"strings"
 
@@ -59,7 +60,7 @@ func (t *innerCalls) read(ctx context.Context, to handles.Invoker, op *handles.O
 	if err := t.intents.noteCall(); err != nil {
 		return err
 	}
-	q, ok := t.questionOf(op)
+	q, ok := t.noteQuestion(op)
 	if !ok {
 		return send()
 	}
@@ -78,6 +79,20 @@ func (t *innerCalls) read(ctx context.Context, to handles.Invoker, op *handles.O
 	}
 	return err
 }
+
+// noteQuestion is like questionOf, and also lets the runtime see whether the run polls. Reads that have no question
+// count as the same if they have the same method and key.
+func (t *innerCalls) noteQuestion(op *handles.Operation) (_ question, ok bool) {
+	q, ok := t.questionOf(op)
+	if ok {
+		t.run.NoteQuestion(binary.LittleEndian.Uint64(q[:]))
+	} else {
+		t.run.NoteQuestion(maphash.Comparable(questionSeed, [...]string{op.Method.Procedure, op.Key}))
+	}
+	return q, ok
+}
+
+var questionSeed = maphash.MakeSeed()
 
 // encodeResult returns the result of a read, or nil if it cannot be kept.
 func encodeResult(reply proto.Message, err error) []byte {

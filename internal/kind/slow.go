@@ -79,6 +79,7 @@ type SlowRun struct {
 	barred       tag.Set // see OutsideEffects.Barred
 	omitted      bool
 	closed       bool
+	calls        callWatch
 }
 
 // Write identifies a write that a [Slow] handler makes to another grain.

@@ -76,6 +76,7 @@ type Config struct {
 	MaxFollowers            int
 	IdempotencyRetention    time.Duration
 	TaskLimit               int
+	SlowHandlerLimit        int
 	TaskGrace               time.Duration
 	MinFreeBytes            int64
 	BackupDir               string
@@ -198,6 +199,8 @@ func (c Config) validate() error {
 		return fmt.Errorf("invalid resident limit %d: must not be negative", c.ResidentLimit)
 	case c.TaskLimit < 0:
 		return fmt.Errorf("invalid task limit %d: must not be negative", c.TaskLimit)
+	case c.SlowHandlerLimit < 0:
+		return fmt.Errorf("invalid slow handler limit %d: must not be negative", c.SlowHandlerLimit)
 	case c.MemoryBudget < 0:
 		return fmt.Errorf("invalid memory budget %d: must not be negative", c.MemoryBudget)
 	case c.MaxFollowers < 0:

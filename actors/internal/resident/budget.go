@@ -20,6 +20,7 @@ type Budget struct {
 	cached   int64      // the bytes of cached entries
 	reserved int64      // see Reserve
 	lent     int64      // see SetLent
+	working  int64      // see SetWorking
 }
 
 // Init sets the limits, for a store with the given number of shards.
@@ -86,8 +87,19 @@ func (b *Budget) SetLent(bytes int64) {
 	b.divide()
 }
 
+// SetWorking records the bytes of the work in progress.
+func (b *Budget) SetWorking(bytes int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.working = bytes
+	b.divide()
+}
+
 // shared returns the bytes for the grains and the cached entries together.
-func (b *Budget) shared() int64 { return b.limits.bytes - b.reserved - b.lent }
+func (b *Budget) shared() int64 {
+	rest := b.limits.bytes - b.reserved - b.lent
+	return rest - min(b.working, rest/2)
+}
 
 func (b *Budget) divide() {
 	shards := max(1, b.served)

@@ -11,5 +11,6 @@
 //
 // Grains and cached entries share one budget. Either group may use the bytes that the other group
 // leaves free, and may always claim half of the budget. Libraries may reserve up to a quarter of the
-// limit, and the store's filters may borrow up to half. The budget of the two groups is then the rest.
+// limit, and the store's filters may borrow up to half. Work in progress takes up to half of the remainder. The budget of
+// the two groups is then the rest.
 package resident

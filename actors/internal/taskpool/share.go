@@ -26,7 +26,12 @@ type Task struct {
 
 	logs       [logTopics]host.LogQuota // each has its own mutex
 	slotQueues [2]SlotQueue             // for first attempts and for retries
+	pool       *Pool
 	used       int
+	// bytes is the known memory of the runs. Each of the unsettled ones is expected to need further bytes, which is
+	// the mean of the given number of samples. The field load is the sum of all that.
+	bytes, expected, samples, load int64
+	unsettled                      int
 	// spent is the number of credits that were missing at the time earned.
 	spent  float64
 	earned time.Time
@@ -49,7 +54,7 @@ type waiter struct {
 
 // Declare adds a task to the pool.
 func (p *Pool) Declare(kind, name string) *Task {
-	t := &Task{Kind: kind, Name: name}
+	t := &Task{Kind: kind, Name: name, pool: p}
 	t.slotQueues[0] = SlotQueue{task: t}
 	t.slotQueues[1] = SlotQueue{task: t, paced: !p.Unpaced}
 	p.tasks = append(p.tasks, t)
@@ -67,6 +72,9 @@ func (t *Task) SlotQueue(retries bool) *SlotQueue {
 	}
 	return &t.slotQueues[0]
 }
+
+// Pool returns the pool that has the slot queue.
+func (l *SlotQueue) Pool() *Pool { return l.task.pool }
 
 // Take takes a slot, and reports whether the slot queue may have one now. If it may not and w is not nil,
 // w is granted a slot later, on another goroutine. It must then call Arrived.
@@ -87,22 +95,35 @@ func (p *Pool) Take(l *SlotQueue, w Waiter) bool {
 	p.waiters++
 	l.waiting = append(l.waiting, waiter{w, p.arrived})
 	p.grant()
+	p.watchForStall()
 	return false
 }
 
-// Release frees a slot that was taken for the slot queue. The last argument is true if the attempt has failed.
+// Release frees a slot that was taken for the slot queue, and has no [Slot]. The last argument is true if the attempt has failed.
 func (p *Pool) Release(l *SlotQueue, failed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	t := l.task
+	l.task.unsettled--
+	p.vacate(l.task)
+	p.ended(l, failed)
+}
+
+// vacate reverses occupy, except for the credit and Task.unsettled. The caller must hold p.mu.
+func (p *Pool) vacate(t *Task) {
 	p.used--
 	t.used--
 	if t.used == 0 && t.Name != "" {
 		p.idle++
 	}
+}
+
+// ended follows the end of a run. The caller must hold p.mu.
+func (p *Pool) ended(l *SlotQueue, failed bool) {
+	t := l.task
 	if l.paced && !failed {
 		t.spent = max(0, t.spent-1)
 	}
+	t.recount()
 	p.grant()
 }
 
@@ -111,11 +132,18 @@ func (p *Pool) open(l *SlotQueue) bool { return p.hasRoom(l.task) && (!l.paced |
 
 func (p *Pool) hasRoom(t *Task) bool {
 	free := p.Limit - p.used
+	if t.used > 0 && !p.hasMemory(t) {
+		return false
+	}
 	if t.used == 0 || p.declared <= 1 {
 		return free > 0
 	}
 	setAside := min(p.idle, p.Limit/2) // a program may declare more tasks than it has slots
 	return t.used/shareFactor < free-setAside
+}
+
+func (p *Pool) hasMemory(t *Task) bool {
+	return p.Room == 0 || t.load/shareFactor < p.Room-p.load-t.expected
 }
 
 func (t *Task) hasCredit() bool {
@@ -133,6 +161,8 @@ func (p *Pool) occupy(l *SlotQueue) {
 	}
 	p.used++
 	t.used++
+	t.unsettled++
+	t.recount()
 	if l.paced {
 		t.spent++
 	}

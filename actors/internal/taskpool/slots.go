@@ -1,5 +1,5 @@
 // Package taskpool divides a node's capacity for task attempts among the declared tasks, and gives the attempts
-// goroutines.
+// goroutines. A node has a second pool for the slow handlers of messages, in which each method counts as a task.
 //
 // A slot is never taken back, so the rules must keep slots free for tasks that need them later:
 //
@@ -10,6 +10,13 @@
 //     Thresholds for Shared-Memory Packet Switches", 1998). The only task of a program gets all slots.
 //   - A slot that becomes free goes to the waiting task that has the fewest, so busy tasks converge on
 //     equal shares. The shards that wait for the same task receive one slot at a time, in turn.
+//
+// The memory of the runs is divided in the same way. Some of it is unknown when a slot is taken, such as that of a
+// task's reply, so a run counts with the mean of its task's recent runs until then; see [Slot].
+//
+// A run may wait for work that needs a slot itself. So if a slot queue stands still, the runs that wait for grains lend
+// their slots. Such a run continues without one, and its memory counts toward a higher limit. At that limit, the
+// slots become free when their runs time out.
 //
 // A retry, which is an attempt after a failed one, also needs a credit. A task earns retryRate credits per
 // second, and gets a credit back unless the retry fails. A service that is down therefore sees retryRate
@@ -37,6 +44,8 @@ type Waiter interface{ GrantSlot() }
 type Pool struct {
 	// Limit is the number of slots.
 	Limit int
+	// Room limits the bytes of the runs' data. Zero means no limit.
+	Room int64
 	// Go runs a function on another goroutine, possibly after a delay. It must not block.
 	Go func(func())
 	// Unpaced lets retries start without credits. A test that simulates time needs that.
@@ -54,6 +63,11 @@ type Pool struct {
 	arrived uint64      // counts the waiters that have joined a slot queue
 	handed  int         // slots that are on their way to a shard
 	refill  *time.Timer // not nil while a retry waits for a credit
+	load    int64       // Invariant: the sum of Task.load.
+	lent    int64       // the memory of the runs that have lent their slots
+	// running has the slots whose runs have begun, and have neither released nor lent them.
+	running    []*Slot
+	stallCheck *time.Timer // not nil while a check for a stall is scheduled
 	// functions counts the task functions that have not returned, including abandoned ones. If the
 	// channel returned is not nil, it is closed when that count reaches 0.
 	functions int

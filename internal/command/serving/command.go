@@ -67,7 +67,8 @@ type Command struct {
 	MemoryBudget  byteSize       `env:"QUERN_MEMORY_BUDGET" placeholder:"SIZE" help:"Memory for grains and for the cached entries of tables and feeds, such as 512MiB (default: a quarter of the memory, minus the store's caches)."`
 	MaxFollowers  int            `env:"QUERN_MAX_FOLLOWERS" placeholder:"N" help:"Limit on the followers and watchers of this node's grains (default: one for every 8 KiB of memory, up to 250,000)."`
 	Retention     time.Duration  `name:"idempotency-retention" default:"24h" env:"QUERN_IDEMPOTENCY_RETENTION" placeholder:"D" help:"How long to keep the result of a write with an idempotency key, at least 1m. Use the same value on all nodes."`
-	TaskLimit     int            `default:"4096" env:"QUERN_TASK_LIMIT" placeholder:"N" help:"Number of tasks to run at the same time. Further tasks wait in the store."`
+	TaskLimit     int            `env:"QUERN_TASK_LIMIT" placeholder:"N" help:"Number of tasks to run at the same time. Further tasks wait in the store (default: one for each 64 KiB of the memory budget)."`
+	HandlerLimit  int            `name:"slow-handler-limit" env:"QUERN_SLOW_HANDLER_LIMIT" placeholder:"N" help:"Number of slow handlers to run for messages at the same time. Further messages wait in the store (default: one for each 32 KiB of the memory budget)."`
 	TaskGrace     time.Duration  `env:"QUERN_TASK_GRACE" placeholder:"D" help:"How long a stop or a shard move waits for running tasks; negative for not at all (default: 20s for a move, four fifths of the drain timeout for a stop)."`
 	BackupDir     string         `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"or-bucket" help:"Directory or s3://BUCKET/PREFIX in which the node stores backups. By default, it writes one every day, with the log if the store has one, and keeps the newest three of those (default: none, which disables backups of the running node)."`
 	BackupEvery   *time.Duration `env:"QUERN_BACKUP_EVERY" placeholder:"D" help:"Interval between backups to --backup-dir, such as 1h, or 0 for none. In a cluster, one node writes each backup (default: 24h)."`
@@ -296,7 +297,7 @@ func (k *Command) config(log *slog.Logger) quern.Config {
 		Interceptors: k.Interceptors,
 		AcceptTypes:  k.AcceptTypes,
 		Paused:       k.Paused, MemoryBudget: int64(k.MemoryBudget), MaxFollowers: k.MaxFollowers, IdempotencyRetention: k.Retention, TaskLimit: k.TaskLimit, AllowOrigins: k.AllowOrigins,
-		TaskGrace: k.TaskGrace,
+		SlowHandlerLimit: k.HandlerLimit, TaskGrace: k.TaskGrace,
 	}
 	// A flag's zero is a choice, for which Config has a negative value.
 	if k.BackupEvery != nil {
@@ -336,6 +337,8 @@ func (k *Command) check() error {
 		return cli.Usagef("--idempotency-retention %v: must be at least 1m", k.Retention)
 	case k.TaskLimit < 0:
 		return cli.Usagef("--task-limit %d: must not be negative", k.TaskLimit)
+	case k.HandlerLimit < 0:
+		return cli.Usagef("--slow-handler-limit %d: must not be negative", k.HandlerLimit)
 	case k.DrainTimeout <= 0:
 		return cli.Usagef("--drain-timeout %v: must be greater than 0", k.DrainTimeout)
 	}

@@ -124,6 +124,8 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_tasks_running", "", "attempts of tasks that are running, including abandoned ones"},
 	{"quern_shard_task_queues_waiting", "", "queues of tasks that are waiting for a slot; a shard has one for each task, and one for its retries"},
 	{"quern_shard_task_backlog_seconds", "kind, method", "how long attempts of a task have been waiting without a break; the labels are empty for tasks that an earlier release has queued"},
+	{"quern_shard_slow_handler_queues_waiting", "", "queues of messages whose slow handlers are waiting for a slot; a shard has one for each method"},
+	{"quern_shard_work_bytes", "", "estimated memory of the running tasks, slow handlers and transactions"},
 	{"quern_shard_blocks", "", "blocks of grains and methods in this node's shards; see `quern grain blocks`"},
 	{"quern_shard_damaged_blocks", "", "shards that refuse all handlers and writes, because their record of blocks is damaged"},
 	{"quern_shard_read_only", "", "shards of this node that refuse writes until `quern cluster read-only off`"},

@@ -179,7 +179,8 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	w := p.world
 	cfg := node.Config{
 		DataDir: dataDir, Listen: p.addr(), Insecure: true, Consul: "consul:8500", Cluster: clusterName, Node: p.name, Zone: p.zone(),
-		Shards: w.shards, ResidentLimit: w.resident, MemoryBudget: w.budget, MinFreeBytes: diskReserve, TaskLimit: w.taskLimit, Kinds: kinds, Logger: p.log,
+		Shards: w.shards, ResidentLimit: w.resident, MemoryBudget: w.budget, MinFreeBytes: diskReserve, TaskLimit: w.taskLimit, SlowHandlerLimit: 4 * w.taskLimit,
+		Kinds: kinds, Logger: p.log,
 		TracerProvider: p.telemetry.provider(),
 	}
 	if w.confirmed {

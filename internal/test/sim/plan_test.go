@@ -62,7 +62,7 @@ type settings struct {
 	resident   int
 	budget     int64
 	entryCache int
-	taskLimit  int  // the number of tasks that a node runs at the same time
+	taskLimit  int  // the number of tasks that a node runs at the same time; it runs four times as many slow handlers
 	confirmed  bool // reads are confirmed by the store
 	standby    bool // the first node is drained before the faults begin, so that it holds only a replica
 	mixed      bool // some nodes start with the older program

@@ -1,0 +1,73 @@
+package actors
+
+import (
+	"cmp"
+	"sync/atomic"
+
+	"github.com/quern-io/quern/actors/internal/taskpool"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// This file divides the memory budget among the work in progress. There are four types of such work, and each has its
+// own limit, so that none can hold up another:
+//
+//	work                        limit                  beyond the limit
+//	task attempts               slots, and one room    the task waits in the store; see tasks_queue.go
+//	slow handlers of messages   slots, and one room    the message waits in the store; see waits_slots.go
+//	slow handlers of calls      two rooms or more      the call gets OVERLOADED
+//	effects of transactions     one room               the transaction gets OVERLOADED, or LIMIT if it can never fit
+//
+// A room is half of the budget. Idle grains and cached entries make way for what the work uses.
+
+const (
+	// minRoom is the room of a node with very little memory. It fits the largest effects of two holds.
+	minRoom = 2 * maxEffectBytes
+	// By default, a node has one slot for a task for each taskSlotBytes of its budget. That is more than a run takes,
+	// because nothing is known about the replies of a task until the first one arrives.
+	taskSlotBytes = 64 << 10
+	// handlerSlotBytes is the same for the slow handler of a message, whose reply is discarded.
+	handlerSlotBytes = 32 << 10
+	minSlots         = 128
+)
+
+// defaultSlots returns the number of slots for a memory budget.
+func defaultSlots(budget, slotBytes int64) int { return int(max(budget/slotBytes, minSlots)) }
+
+// workMemory counts the bytes of the work that has no slots.
+type workMemory struct {
+	room         int64
+	calls, holds atomic.Int64
+}
+
+// initSlots must follow the initialization of the kinds and of r.overload.
+func (r *Runtime) initSlots() {
+	cfg := &r.cfg
+	room := max(cfg.MemoryBudget/2, minRoom)
+	r.work.room = room
+	tasks := cmp.Or(cfg.TaskLimit, defaultSlots(cfg.MemoryBudget, taskSlotBytes))
+	handlers := cmp.Or(cfg.SlowHandlerLimit, defaultSlots(cfg.MemoryBudget, handlerSlotBytes))
+	r.taskSlots = taskpool.Pool{Limit: tasks, Room: room, Go: r.overload.StartTasks, Unpaced: cfg.Unpaced}
+	r.handlerSlots = taskpool.Pool{Limit: handlers, Room: room, Go: r.workers.Schedule}
+	for _, k := range r.kinds {
+		name := r.catalog.CurrentName(k.kind.Name())
+		r.taskSlots.DeclareKind(name, taskNames(k.kind))
+		r.handlerSlots.DeclareKind(name, slowMethods(k.kind))
+	}
+}
+
+// slowMethods returns the names of a kind's methods that have slow handlers.
+func slowMethods(k Kind) (names []string) {
+	if measured, ok := k.(kind.Measured); ok {
+		for _, h := range measured.Handlers() {
+			if h.Slow && h.Role == kind.RoleMethod {
+				names = append(names, h.Name)
+			}
+		}
+	}
+	return names
+}
+
+// workBytes returns the memory of all work in progress.
+func (r *Runtime) workBytes() int64 {
+	return r.taskSlots.Bytes() + r.handlerSlots.Bytes() + r.work.calls.Load() + r.work.holds.Load()
+}
