@@ -63,6 +63,7 @@ type hold struct {
 
 	state State // the state after a commit, or nil if it does not change
 	index int
+	bytes int64         // its part of workMemory.holds
 	began time.Duration // when the hold was made or loaded, since clockOrigin
 	// askAt is when to ask the home about the outcome, as the time since clockOrigin.
 	askAt  int64
@@ -111,6 +112,35 @@ func (hs *holds) add(g *grain, h *hold) {
 	hs.n.Store(int32(len(hs.grains)))
 	g.extras().hold = h
 	g.set(held)
+	h.bytes = holdBytes(h.GetEffects())
+	hs.count(h.bytes)
+}
+
+// countedHoldBytes is the size from which the effects of a hold count toward workMemory.holds. The limits on calls bound the others.
+const countedHoldBytes = 4 << 10
+
+// holdBytes returns how much a hold with the given effects counts toward workMemory.holds.
+func holdBytes(stored *storev1.Effects) int64 {
+	if bytes := stored.SizeVT(); bytes >= countedHoldBytes {
+		return int64(bytes)
+	}
+	return 0
+}
+
+func (hs *holds) count(change int64) {
+	if change != 0 { // all shards share the counter
+		hs.shard.rt.work.holds.Add(change)
+	}
+}
+
+// checkMemory returns an error if the node has no memory for another hold.
+func (hs *holds) checkMemory(stored *storev1.Effects) error {
+	work, bytes := &hs.shard.rt.work, holdBytes(stored)
+	if total := work.holds.Load() + bytes; bytes > 0 && total > work.room {
+		return failure.New(failure.Overloaded, "the changes of unfinished transactions use too much of the node's memory budget: %d bytes, limit %d; "+
+			"nothing was done; try again later, or change less in one transaction", total, work.room).After(fullRetryAfter)
+	}
+	return nil
 }
 
 // release ends a hold in memory. The calls that have waited for the grain run before any others.
@@ -125,6 +155,7 @@ func (hs *holds) release(g *grain) {
 	if last == 0 {
 		hs.oldest.Store(nil)
 	}
+	hs.count(-h.bytes)
 	g.extra.hold = nil
 	g.clear(held)
 	hs.resumeWaiters(g, &h.calls)
@@ -319,6 +350,7 @@ func (hs *holds) reset() {
 	hs.shard.ownership.deferAll(&hs.queued)
 	for _, g := range hs.grains {
 		hs.shard.ownership.deferAll(&g.extra.hold.calls)
+		hs.count(-g.extra.hold.bytes)
 	}
 }
 

@@ -220,6 +220,9 @@ func (hs *holds) answerPrepare(g *grain, c *call, k *stepRun, stored *storev1.Ef
 	if err == nil {
 		err = checkSizes(stored.SizeVT(), hc.results.SizeVT())
 	}
+	if err == nil {
+		err = hs.checkMemory(stored)
+	}
 	switch refusal, _ := err.(*failure.Error); {
 	case err == nil:
 		hs.add(g, &hold{Hold: h, state: k.changedState(), askAt: int64(time.Since(clockOrigin) + askAfter)})

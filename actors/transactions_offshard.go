@@ -54,6 +54,7 @@ func (o *offShard) Run(_ context.Context, run *kind.SlowRun) {
 		o.effects.begin(o.target)
 		changed, err := o.effects.run(o.target, st.Command, st.Reply, o.lists)
 		o.ran(i, changed, err)
+		o.checkGrowth(i, &o.effects)
 	}
 }
 

@@ -50,6 +50,7 @@ type stepRun struct {
 	pending bool
 	aside   *asideEffects
 	bytes   int
+	watch   sizeWatch
 	moment  kind.Moment // when the steps count as having run, if a deciding turn applies them
 
 	// If err is set, failed is the index in steps of the step that has failed.
@@ -103,6 +104,32 @@ func (k *stepRun) ran(i int, changed bool, err error) {
 	}
 }
 
+// sizeWatch decides when to measure effects that keep growing, so that they cannot fill the memory before the last step
+// has run. A measurement encodes them, so it is repeated only when their estimate has grown by half.
+type sizeWatch struct{ measured int }
+
+func (w *sizeWatch) due(estimate int) bool {
+	if estimate <= max(2*maxEffectBytes, w.measured+w.measured/2) {
+		return false
+	}
+	w.measured = estimate
+	return true
+}
+
+// checkGrowth fails the ith step if further steps follow it, and the effects in e are too large already.
+func (k *stepRun) checkGrowth(i int, e *effects) {
+	if i+1 >= len(k.steps) || !k.watch.due(e.estimate()) {
+		return
+	}
+	stored, err := k.encode(e)
+	if err == nil {
+		err = checkSizes(stored.SizeVT(), 0)
+	}
+	if err != nil {
+		k.fail(i, err)
+	}
+}
+
 // missed reports whether a handler needs entries that are not in memory.
 func (k *stepRun) missed() bool { return stopOf(k.err) == lacksEntry }
 
@@ -140,6 +167,7 @@ func (tx *transactions) runSteps(g *grain, c *call, k *stepRun) {
 		changed, err := s.runHandler(k.target, c, st.Command, st.Reply)
 		tx.running = nil
 		k.ran(i, changed, err)
+		k.checkGrowth(i, &s.effects)
 	}
 	if k.missed() {
 		k.miss = s.collections.miss(g)

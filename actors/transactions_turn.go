@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/codec"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -136,6 +137,8 @@ func (tx *transactions) runAll(c *call) (first stepError, complete bool) {
 		tx.awaitEntries(c)
 		return first, false
 	}
+	var watch sizeWatch
+	estimate := 0
 	for i := range t.participants {
 		p := &t.participants[i]
 		if p.prepares || (first.err != nil && (!first.needsVerdictOf(p.steps[0]) || p.grain(c).is(held|busy))) {
@@ -145,6 +148,16 @@ func (tx *transactions) runAll(c *call) (first stepError, complete bool) {
 		worthReads := first.err == nil || isNotNow(first.err) // the grain may have the longest wait
 		switch k := &p.run; {
 		case k.err == nil:
+			estimate += k.bytes
+			if !watch.due(estimate) {
+				continue
+			}
+			if err := tx.checkEffects(t); err != nil {
+				if first.err == nil {
+					first = stepError{step: p.steps[len(p.steps)-1], err: err}
+				}
+				return first, true
+			}
 		case k.missed() && worthReads:
 			if k.miss != nil {
 				t.findMisses(c)
@@ -159,6 +172,18 @@ func (tx *transactions) runAll(c *call) (first stepError, complete bool) {
 		}
 	}
 	return first, true
+}
+
+// checkEffects returns an error if the effects that are pending already are too large for the transaction to succeed.
+func (tx *transactions) checkEffects(t *transaction) error {
+	bytes := t.effectBytes()
+	if !t.borrows() {
+		return checkSizes(bytes, 0)
+	}
+	if room := tx.shard.rt.work.room; int64(bytes) > room { // otherwise it tries again with holds
+		return failure.New(failure.Limit, "the transaction changes too much for the node's memory budget: %d bytes, limit %d; nothing was done", bytes, room)
+	}
+	return nil
 }
 
 // runOnce runs the participant's steps, unless they have already run in this turn.

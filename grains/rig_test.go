@@ -39,7 +39,7 @@ func newRigWith(t *testing.T, cfg actors.Config, kinds ...*grains.Kind) *rig {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg.Kinds, cfg.Node = engines, "n1"
+	cfg.Kinds, cfg.Node = append(engines, cfg.Kinds...), "n1"
 	rt, err := actors.New(cfg)
 	if err != nil {
 		t.Fatal(err)
