@@ -22,16 +22,16 @@ import (
 const (
 	// minRoom is the room of a node with very little memory. It fits the largest effects of two holds.
 	minRoom = 2 * maxEffectBytes
-	// By default, a node has one slot for a task for each taskSlotBytes of its budget. That is more than a run takes,
-	// because nothing is known about the replies of a task until the first one arrives.
-	taskSlotBytes = 64 << 10
-	// handlerSlotBytes is the same for the slow handler of a message, whose reply is discarded.
-	handlerSlotBytes = 32 << 10
-	minSlots         = 128
+	// By default, each pool has one slot for each slotBytes of the budget, but at least minSlots.
+	slotBytes = 32 << 10
+	minSlots  = 128
+	// replyReserve is the part of the budget that gives no slots to tasks. Nothing is known about the replies of a task until
+	// the first one arrives, so a small node must run few enough to survive the largest replies.
+	replyReserve = 24 << 20
 )
 
-// defaultSlots returns the number of slots for a memory budget.
-func defaultSlots(budget, slotBytes int64) int { return int(max(budget/slotBytes, minSlots)) }
+// defaultSlots returns the number of slots for a part of the memory budget.
+func defaultSlots(bytes int64) int { return int(max(bytes/slotBytes, minSlots)) }
 
 // workMemory counts the bytes of the work that has no slots.
 type workMemory struct {
@@ -44,8 +44,8 @@ func (r *Runtime) initSlots() {
 	cfg := &r.cfg
 	room := max(cfg.MemoryBudget/2, minRoom)
 	r.work.room = room
-	tasks := cmp.Or(cfg.TaskLimit, defaultSlots(cfg.MemoryBudget, taskSlotBytes))
-	handlers := cmp.Or(cfg.SlowHandlerLimit, defaultSlots(cfg.MemoryBudget, handlerSlotBytes))
+	tasks := cmp.Or(cfg.TaskLimit, defaultSlots(cfg.MemoryBudget-replyReserve))
+	handlers := cmp.Or(cfg.SlowHandlerLimit, defaultSlots(cfg.MemoryBudget))
 	r.taskSlots = taskpool.Pool{Limit: tasks, Room: room, Go: r.overload.StartTasks, Unpaced: cfg.Unpaced}
 	r.handlerSlots = taskpool.Pool{Limit: handlers, Room: room, Go: r.workers.Schedule}
 	for _, k := range r.kinds {

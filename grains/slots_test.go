@@ -312,14 +312,22 @@ func TestWaitingForASlotCostsNothing(t *testing.T) {
 
 func TestDefaultSlotsFollowFromTheMemory(t *testing.T) {
 	t.Parallel()
-	for order, want := range map[*grains.WriteMethod[int, int]]int{&orderFetch: 160, &orderSync: 279} { // two other methods get a share
+	for _, row := range []struct {
+		order  grains.WriteMethod[int, int]
+		budget int64
+		want   int
+	}{
+		{orderFetch, 10 << 20, 128},
+		{orderFetch, 30 << 20, 192},
+		{orderSync, 10 << 20, 279}, // the rest of the 320 slots is left to two other methods
+	} {
 		synctest.Test(t, func(t *testing.T) {
-			s := newSheets(t, actors.Config{MemoryBudget: 10 << 20}, lasting(time.Second))
-			s.each(400, *order, 0)
+			s := newSheets(t, actors.Config{MemoryBudget: row.budget}, lasting(time.Second))
+			s.each(400, row.order, 0)
 			bubble.Pass(5 * time.Second)
 			s.wantRuns(400, 1)
-			if most := s.peak(); most != want {
-				t.Errorf("%d have run at once, want %d", most, want)
+			if most := s.peak(); most != row.want {
+				t.Errorf("%d have run at once, want %d", most, row.want)
 			}
 		})
 	}

@@ -72,8 +72,7 @@ var limitSections = []struct {
 		{"reply of a task", "grains", "MaxTaskReplyBytes", size, "the task ends with `LIMIT`"},
 		{"replies and times that a task or a slow handler stores for [later runs](background.md#later-runs)", "grains", "maxObservedBytes", size, "further ones are not replayed"},
 		{"record of such a run's writes and replies; about 70 bytes for a write with a short key", "grains", "maxLogBytes", size, "a later run may omit the further writes"},
-		{"memory budget for each running task, unless `--task-limit` is set", "actors", "taskSlotBytes", size, "[further tasks wait](background.md#slots)"},
-		{"memory budget for each running slow handler of a message, unless `--slow-handler-limit` is set", "actors", "handlerSlotBytes", size, "[further messages wait](background.md#slots)"},
+		{"memory budget for each running task, or slow handler of a message, by default", "actors", "slotBytes", size, "[further ones wait](background.md#slots)"},
 		{"attempts of one task, including those that return `Later`", "actors", "maxAttempts", count, "the task ends with `LIMIT`"},
 	}},
 	{"Workflows", []bound{
