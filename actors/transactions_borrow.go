@@ -22,7 +22,7 @@ import (
 //
 // Costly handlers keep a shard busy for much longer. So while the node has any, a transaction first waits for the busy
 // shard alone, which delays no transaction of other shards. Those that are costly themselves do so one at a time, so
-// that the shard's other calls pass their backlog. That backlog is shed like a queue for a processor.
+// that the shard's other calls need not wait behind all of them. Their backlog is shed like a queue for a processor.
 
 const (
 	// maxBorrowWaits is the number of waits, beyond one for each grain, after which a transaction uses holds.

@@ -4,9 +4,9 @@ import "github.com/quern-io/quern/internal/kind"
 
 // stop says why a handler has returned. Every value except hasResult means that there is no result yet.
 //
-// Five drivers run handlers on the shard: an operation (shard.hasToWait), a batch's command (needsOperation), a
-// message (mail.handle), a transaction's step (stepRun.ran) and an expiry (shard.expireUserGrain). Each switches over
-// all values without a default, so the linter names every driver that does not handle a new value.
+// Four drivers run handlers on the shard: an operation (shard.hasToWait), a batch's command (needsOperation), a
+// message (mail.handle) and a transaction's step (stepRun.ran). Each switches over all values without a default, and
+// so does shard.expireUserGrain. The linter therefore names every place that does not handle a new value.
 type stop uint8
 
 const (
