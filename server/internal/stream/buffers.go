@@ -7,7 +7,7 @@ import (
 )
 
 // A stream keeps only small buffers, because a node can have many idle streams. A stream that sends many pages at once would then
-// allocate their memory several times over for each frame. So the streams share the buffers through which they grow. The capacities
+// allocate their memory several times over for each frame. Streams therefore take larger buffers from a shared pool. The capacities
 // are powers of two, so a buffer that has had to grow is more than half full.
 
 // minShared is the capacity of the smallest buffers in sharedBuffers.

@@ -15,8 +15,8 @@ import (
 	"github.com/quern-io/quern/storage/internal/payload"
 )
 
-// tailIndex has the keys that a tail has with a prefix, in all shards, sorted. Like an order, it exists only
-// once it has been read, and its readers do the sorting.
+// tailIndex has the keys that a tail has with a prefix, in all shards, sorted. The first reader builds it,
+// and later readers insert the new keys.
 type tailIndex struct {
 	prefix []byte
 
