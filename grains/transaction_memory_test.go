@@ -36,7 +36,7 @@ func (r shardRouter) Invoke(ctx context.Context, op *handles.Operation) error {
 func TestHugeTransactionEndsEarly(t *testing.T) {
 	t.Parallel()
 	const steps, shards = 128, 4
-	flood := grains.Write[string, int]("Flood", "Flood")
+	flood := grains.Write[int, int]("Flood", "Flood")
 	drop := grains.Write[string, int]("Flood", "Drop")
 	text := strings.Repeat("x", 50<<10)
 	for name, row := range map[string]struct {
@@ -50,14 +50,14 @@ func TestHugeTransactionEndsEarly(t *testing.T) {
 		"holds":       {func(i int) string { return fmt.Sprint("k", i) }, true, failure.Overloaded},
 	} {
 		bubble.Subtest(t, name, func(t *testing.T) {
-			var runs atomic.Int32
+			var last atomic.Int64 // the highest step that has run
 			store := faultstore.Durable(shards)
 			store.OfferJoints(!row.holds)
 			cfg := actors.Config{Store: store, MemoryBudget: 16 << 20, HoldsAll: row.holds, Kinds: []actors.Kind{transaction.Kind{}}}
 			r := newRigWith(t, cfg, grains.New("Flood",
 				grains.OnWrite(drop, func(*int, *grains.Turn, string) (int, error) { return 0, nil }),
-				grains.OnWrite(flood, func(_ *int, t *grains.Turn, _ string) (int, error) {
-					runs.Add(1)
+				grains.OnWrite(flood, func(_ *int, t *grains.Turn, step int) (int, error) {
+					last.Store(max(last.Load(), int64(step)))
 					for range 16 {
 						drop.Send(t, t.Key(), text, grains.After(time.Hour))
 					}
@@ -69,15 +69,15 @@ func TestHugeTransactionEndsEarly(t *testing.T) {
 			commit := func(n int) error {
 				txn := handles.NewTxn(shardRouter{r.rt, shards}, "{home}")
 				for i := range n {
-					flood.In(txn, row.key(i), "")
+					flood.In(txn, row.key(i), i)
 				}
 				return txn.Commit(t.Context())
 			}
 			if err := commit(1); err != nil {
 				t.Fatal(err)
 			}
-			if err := commit(steps); !errors.Is(err, row.want) || runs.Load() > steps/4 {
-				t.Errorf("got %v after %d runs, want %v after a few", err, runs.Load(), row.want)
+			if err := commit(steps); !errors.Is(err, row.want) || last.Load() > steps/4 {
+				t.Errorf("got %v after step %d, want %v after a few steps", err, last.Load(), row.want)
 			}
 			bubble.Pass(time.Second)
 			if err := commit(3); err != nil {
