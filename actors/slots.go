@@ -39,14 +39,14 @@ type workMemory struct {
 	calls, holds atomic.Int64
 }
 
-// initSlots must follow the initialization of the kinds and of r.overload.
-func (r *Runtime) initSlots() {
+// initSlots must follow the initialization of the kinds. The argument is taskpool.Pool.Go for the tasks.
+func (r *Runtime) initSlots(startTasks func(func())) {
 	cfg := &r.cfg
 	room := max(cfg.MemoryBudget/2, minRoom)
 	r.work.room = room
 	tasks := cmp.Or(cfg.TaskLimit, defaultSlots(cfg.MemoryBudget-replyReserve))
 	handlers := cmp.Or(cfg.SlowHandlerLimit, defaultSlots(cfg.MemoryBudget))
-	r.taskSlots = taskpool.Pool{Limit: tasks, Room: room, Go: r.overload.StartTasks, Unpaced: cfg.Unpaced}
+	r.taskSlots = taskpool.Pool{Limit: tasks, Room: room, Go: startTasks, Unpaced: cfg.Unpaced}
 	r.handlerSlots = taskpool.Pool{Limit: handlers, Room: room, Go: r.workers.Schedule}
 	for _, k := range r.kinds {
 		name := r.catalog.CurrentName(k.kind.Name())

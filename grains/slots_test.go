@@ -81,7 +81,8 @@ func (t sheetTask) runsOf(key string) (int, error) { return sheetRuns.Call(t, t.
 func newSheets(t *testing.T, cfg actors.Config, work func(t sheetRun, in int) error) *sheets {
 	t.Helper()
 	s := &sheets{store: durableStore(), cfg: cfg, work: work}
-	s.cfg.Store, s.cfg.Invoker, s.cfg.TaskGrace = s.store, s, -1
+	s.cfg.Store, s.cfg.Invoker = s.store, s
+	s.cfg.TaskGrace = -1
 	s.open(t)
 	return s
 }
