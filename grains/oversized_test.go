@@ -1,12 +1,15 @@
 package grains_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/klauspost/compress/s2"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
@@ -85,6 +88,10 @@ func TestTurnThatIsTooLargeFailsAlone(t *testing.T) {
 				size := 0
 				for _, r := range b.Records {
 					size += len(r.Key) + len(r.Value) + storage.RecordOverhead
+					if bytes.HasPrefix(r.Key, []byte("x\xff")) { // a parcel, whose messages might not compress, or need their own records
+						unpacked, _ := s2.DecodedLen(r.Value)
+						size += unpacked*4/3 - len(r.Value)
+					}
 				}
 				largest.Store(max(largest.Load(), int64(size)))
 				return storage.Done, true
