@@ -293,7 +293,7 @@ func (x *Finding) GetKey() string {
 	return ""
 }
 
-// NodeActivity describes the load on one node. Rates cover roughly the last 10 seconds.
+// NodeActivity describes the load on one node. Rates cover the last few seconds.
 type NodeActivity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -733,7 +733,9 @@ type MethodActivity struct {
 	// the same for all methods of a kind.
 	StateBytes float64 `protobuf:"fixed64,12,opt,name=state_bytes,json=stateBytes,proto3" json:"state_bytes,omitempty"`
 	// Whether the handler may block, because it is a slow handler or an attempt of a task.
-	Slow          bool `protobuf:"varint,13,opt,name=slow,proto3" json:"slow,omitempty"`
+	Slow bool `protobuf:"varint,13,opt,name=slow,proto3" json:"slow,omitempty"`
+	// Like `rate`, but for the last 2 to 4 seconds.
+	CurrentRate   float64 `protobuf:"fixed64,14,opt,name=current_rate,json=currentRate,proto3" json:"current_rate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -857,6 +859,13 @@ func (x *MethodActivity) GetSlow() bool {
 		return x.Slow
 	}
 	return false
+}
+
+func (x *MethodActivity) GetCurrentRate() float64 {
+	if x != nil {
+		return x.CurrentRate
+	}
+	return 0
 }
 
 // Latency summarizes sampled durations, in seconds. It is unset if there are no recent samples.
@@ -1192,7 +1201,8 @@ type ActivityPoint struct {
 	// The end of the interval, in Unix milliseconds.
 	AtMs       int64  `protobuf:"varint,1,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
 	Operations uint64 `protobuf:"varint,2,opt,name=operations,proto3" json:"operations,omitempty"`
-	// The number of calls that failed through no fault of the caller, by reason.
+	// The number of calls that failed through no fault of the caller, by reason. A call counts at the node
+	// that its caller has reached.
 	Failed map[string]uint64 `protobuf:"bytes,3,rep,name=failed,proto3" json:"failed,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// A histogram of operation latency, with buckets for less than 1, 2, 4, ... microseconds. The
 	// counts are not cumulative.
@@ -1382,7 +1392,7 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\awindows\x18\x01 \x01(\x04R\awindows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x12\n" +
 	"\x04runs\x18\x03 \x01(\x01R\x04runs\x12\x16\n" +
-	"\x06oldest\x18\x04 \x01(\x01R\x06oldest\"\xfd\x02\n" +
+	"\x06oldest\x18\x04 \x01(\x01R\x06oldest\"\xa0\x03\n" +
 	"\x0eMethodActivity\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x16\n" +
@@ -1399,7 +1409,8 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\x05reply\x18\v \x01(\v2\x11.quern.v1.LatencyR\x05reply\x12\x1f\n" +
 	"\vstate_bytes\x18\f \x01(\x01R\n" +
 	"stateBytes\x12\x12\n" +
-	"\x04slow\x18\r \x01(\bR\x04slow\"g\n" +
+	"\x04slow\x18\r \x01(\bR\x04slow\x12!\n" +
+	"\fcurrent_rate\x18\x0e \x01(\x01R\vcurrentRate\"g\n" +
 	"\aLatency\x12\x16\n" +
 	"\x06median\x18\x01 \x01(\x01R\x06median\x12\x18\n" +
 	"\aslowest\x18\x02 \x01(\x01R\aslowest\x12\x12\n" +

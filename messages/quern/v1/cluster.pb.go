@@ -294,7 +294,9 @@ type ClusterNode struct {
 	// The node is draining, and is waiting for its vote to move.
 	HandingOverVote bool `protobuf:"varint,26,opt,name=handing_over_vote,json=handingOverVote,proto3" json:"handing_over_vote,omitempty"`
 	// Whether the node may be stopped. Unset for a single node.
-	Stop          *StopVerdict `protobuf:"bytes,27,opt,name=stop,proto3" json:"stop,omitempty"`
+	Stop *StopVerdict `protobuf:"bytes,27,opt,name=stop,proto3" json:"stop,omitempty"`
+	// The node has reported that Consul does not respond to it.
+	LacksConsul   bool `protobuf:"varint,28,opt,name=lacks_consul,json=lacksConsul,proto3" json:"lacks_consul,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -518,10 +520,18 @@ func (x *ClusterNode) GetStop() *StopVerdict {
 	return nil
 }
 
-// StopVerdict says whether a node may be stopped. It assumes that all other nodes stay as they are.
+func (x *ClusterNode) GetLacksConsul() bool {
+	if x != nil {
+		return x.LacksConsul
+	}
+	return false
+}
+
+// StopVerdict says whether a node may be stopped. It assumes that the nodes that are in service keep running.
 type StopVerdict struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node neither has nor accepts shards, and the store keeps its majority without the node.
+	// The node neither has nor accepts shards, Consul responds, and the store keeps its majority without
+	// this node and the other drained ones.
 	Safe bool `protobuf:"varint,1,opt,name=safe,proto3" json:"safe,omitempty"`
 	// Why, as a text for people.
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -1242,7 +1252,7 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\adurable\x18\x03 \x01(\bR\adurable\x12+\n" +
 	"\x05nodes\x18\x04 \x03(\v2\x15.quern.v1.ClusterNodeR\x05nodes\x12!\n" +
 	"\fshards_total\x18\x05 \x01(\rR\vshardsTotal\x12!\n" +
-	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\xc6\a\n" +
+	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\xe9\a\n" +
 	"\vClusterNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -1273,7 +1283,8 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\x04zone\x18\x18 \x01(\tR\x04zone\x12\x14\n" +
 	"\x05voter\x18\x19 \x01(\bR\x05voter\x12*\n" +
 	"\x11handing_over_vote\x18\x1a \x01(\bR\x0fhandingOverVote\x12)\n" +
-	"\x04stop\x18\x1b \x01(\v2\x15.quern.v1.StopVerdictR\x04stopB\x12\n" +
+	"\x04stop\x18\x1b \x01(\v2\x15.quern.v1.StopVerdictR\x04stop\x12!\n" +
+	"\flacks_consul\x18\x1c \x01(\bR\vlacksConsulB\x12\n" +
 	"\x10_disk_free_bytes\"W\n" +
 	"\vStopVerdict\x12\x12\n" +
 	"\x04safe\x18\x01 \x01(\bR\x04safe\x12\x16\n" +

@@ -280,7 +280,9 @@ type GrainReply struct {
 	// The method's reply.
 	Reply []byte `protobuf:"bytes,1,opt,name=reply,proto3" json:"reply,omitempty"`
 	// The encoding of the reply, if it is not the kind's native format.
-	Encoding      Encoding `protobuf:"varint,2,opt,name=encoding,proto3,enum=quern.v1.Encoding" json:"encoding,omitempty"`
+	Encoding Encoding `protobuf:"varint,2,opt,name=encoding,proto3,enum=quern.v1.Encoding" json:"encoding,omitempty"`
+	// When the grain expires, in Unix milliseconds, or 0 if it does not. Only the method `$state` sets it.
+	ExpiresAtMs   int64 `protobuf:"varint,3,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -327,6 +329,13 @@ func (x *GrainReply) GetEncoding() Encoding {
 		return x.Encoding
 	}
 	return Encoding_ENCODING_UNSPECIFIED
+}
+
+func (x *GrainReply) GetExpiresAtMs() int64 {
+	if x != nil {
+		return x.ExpiresAtMs
+	}
+	return 0
 }
 
 // GrainServiceWatchRequest names the read to watch. The fields are as in GrainCommand.
@@ -2440,11 +2449,12 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\x12\x12\n" +
 	"\x04task\x18\x04 \x01(\x04R\x04task\x12\x18\n" +
-	"\aattempt\x18\x05 \x01(\rR\aattempt\"R\n" +
+	"\aattempt\x18\x05 \x01(\rR\aattempt\"v\n" +
 	"\n" +
 	"GrainReply\x12\x14\n" +
 	"\x05reply\x18\x01 \x01(\fR\x05reply\x12.\n" +
-	"\bencoding\x18\x02 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\"\xba\x01\n" +
+	"\bencoding\x18\x02 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\x12\"\n" +
+	"\rexpires_at_ms\x18\x03 \x01(\x03R\vexpiresAtMs\"\xba\x01\n" +
 	"\x18GrainServiceWatchRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +

@@ -1554,7 +1554,10 @@ type ListedKey struct {
 	//	*ListedKey_Grain
 	Value isListedKey_Value `protobuf_oneof:"value"`
 	// The tables and feeds of a grain that have been used. Absent if values were not requested.
-	Collections   []*ListedCollection `protobuf:"bytes,6,rep,name=collections,proto3" json:"collections,omitempty"`
+	Collections []*ListedCollection `protobuf:"bytes,6,rep,name=collections,proto3" json:"collections,omitempty"`
+	// When a grain of a user-defined kind expires, in Unix milliseconds. It is 0 if the grain does not expire, or
+	// if `grain` is absent.
+	ExpiresAtMs   int64 `protobuf:"varint,7,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1644,6 +1647,13 @@ func (x *ListedKey) GetCollections() []*ListedCollection {
 		return x.Collections
 	}
 	return nil
+}
+
+func (x *ListedKey) GetExpiresAtMs() int64 {
+	if x != nil {
+		return x.ExpiresAtMs
+	}
+	return 0
 }
 
 type isListedKey_Value interface {
@@ -1870,14 +1880,15 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\bclearing\x18\x06 \x01(\bR\bclearing\"U\n" +
 	"\x16KeyServiceListResponse\x12'\n" +
 	"\x04keys\x18\x01 \x03(\v2\x13.quern.v1.ListedKeyR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\"\xaa\x02\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\xce\x02\n" +
 	"\tListedKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12?\n" +
 	"\acounter\x18\x02 \x01(\v2#.quern.v1.CounterServiceGetResponseH\x00R\acounter\x123\n" +
 	"\x03map\x18\x03 \x01(\v2\x1f.quern.v1.MapServiceGetResponseH\x00R\x03map\x126\n" +
 	"\x04lock\x18\x04 \x01(\v2 .quern.v1.LockServiceGetResponseH\x00R\x04lock\x12\x16\n" +
 	"\x05grain\x18\x05 \x01(\tH\x00R\x05grain\x12<\n" +
-	"\vcollections\x18\x06 \x03(\v2\x1a.quern.v1.ListedCollectionR\vcollectionsB\a\n" +
+	"\vcollections\x18\x06 \x03(\v2\x1a.quern.v1.ListedCollectionR\vcollections\x12\"\n" +
+	"\rexpires_at_ms\x18\a \x01(\x03R\vexpiresAtMsB\a\n" +
 	"\x05value\"g\n" +
 	"\x10ListedCollection\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
