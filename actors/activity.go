@@ -6,6 +6,8 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/actors/internal/telemetry"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -102,12 +104,19 @@ func (r *Runtime) HoldLoad() HoldLoad {
 func (r *Runtime) totals() (sum telemetry.Totals) {
 	for _, s := range r.shards {
 		c := &s.counts
-		sum.Overloaded += c.overloaded.Load()
 		sum.Defects += c.panics.Load() + c.restarts.Load()
 		sum.Kept += c.kept.Load()
 		sum.Evicted += c.evicted.Load()
 	}
 	return sum
+}
+
+// CountFailure adds a failed call to the node's activity, unless the failure is the caller's fault. It is for the
+// node that gives the error to the caller, because the call may have been tried several times, or have reached no shard.
+func (r *Runtime) CountFailure(m *invoke.Method, reason failure.Reason) {
+	if m != invoke.GrainPoll { // a poll is a part of a watch, which goes on
+		r.activity.Fail(reason, m.Waits)
+	}
 }
 
 // Quantile returns the q-quantile, in seconds, of a latency histogram of a quernv1.ActivityPoint.

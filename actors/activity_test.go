@@ -165,6 +165,7 @@ func TestHistory(t *testing.T) {
 				if _, err := r.probe(t.Context(), "p", "panic", ""); !errors.Is(err, failure.HandlerFailed) {
 					t.Fatal(err)
 				}
+				r.CountFailure(invoke.GrainWrite, failure.HandlerFailed)
 			}
 			time.Sleep(10 * time.Second)
 		}

@@ -133,7 +133,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 			return false
 		}
 		changed = false
-		b.fail(cmd, err)
+		failCommand(cmd, err)
 	}
 	switch { // keep the result, so that a repeat gets the same one
 	case cmd.Err != nil && isNoAnswer(cmd.Err) && (client == nil || cmd.Err != errSlow): // see sessions.refuseAsSlow
@@ -171,7 +171,7 @@ func (r *commandRunner) keepKeyed(s *shard, g *grain, id string) {
 		result.Reply = append(kind.AppendVersion(nil, version), result.Reply...)
 	}
 	if err := s.dedup.keepNew(g, id, &result); err != nil { // only a refusal can fail to encode
-		r.slice.batch.fail(r.cmd, err)
+		failCommand(r.cmd, err)
 	}
 }
 
@@ -199,7 +199,7 @@ func needsOperation(err error) bool {
 // results, which pass the gate as usual.
 func (s *shard) abandonCommands(c *call, err error) {
 	r, b := c.runner, c.slices[0].batch
-	b.fail(&b.list[b.places[r.next]], err)
+	failCommand(&b.list[b.places[r.next]], err)
 	r.leaveRest()
 	s.counts.turns.Add(r.turns)
 	c.runner = nil
@@ -220,11 +220,10 @@ func asFailure(err error) *failure.Error {
 // field client is the session that keeps the command's result, or nil.
 type commandChange struct{ grain, client *grain }
 
-// fail makes err the result of a command.
-func (b *commandBatch) fail(cmd *op.Command, err error) {
+// failCommand makes err the result of a command.
+func failCommand(cmd *op.Command, err error) {
 	if stopOf(err) == runsSlow {
 		err = errSlow
 	}
 	cmd.Reply, cmd.Err = cmd.Reply[:0], asFailure(err)
-	b.rt.activity.Fail(cmd.Err)
 }

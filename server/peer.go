@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/stream"
 )
 
@@ -59,7 +60,7 @@ var peerMethods = []binding{
 
 // peerMethod returns the binding of a method that only nodes may call.
 func peerMethod[Q, R any, PQ stream.Message[Q]](procedure string, do func(Peer, context.Context, *Q) (*R, error)) binding {
-	return answered[Q, R, PQ]("peer", procedure, func(ctx context.Context, c *core, in *Q) (*R, error) {
+	return answered[Q, R, PQ](admit.PeerKind, procedure, func(ctx context.Context, c *core, in *Q) (*R, error) {
 		if !c.control.FromNode(ctx) {
 			return nil, c.control.NotNode()
 		}

@@ -75,7 +75,7 @@ func newCore(cfg Config) *core {
 	control := &admit.Control{
 		Calls: admit.NewLimiter(cfg.MaxInFlight), Watches: admit.NewWatches(cfg.MaxWatches, cfg.MaxWatchesPerConn, nil),
 		Memory: cfg.Memory, Access: cfg.Access, Reads: cfg.Reads, Waits: cfg.Waits, Intercept: cfg.Intercept, Clustered: clustered,
-		Repairs: access.RepairsOf(cfg.APIs), Log: cfg.Logger, Metrics: cfg.Metrics, Tracer: cfg.Tracer,
+		Repairs: access.RepairsOf(cfg.APIs), Log: cfg.Logger, Metrics: cfg.Metrics, Failed: cfg.Failed, Tracer: cfg.Tracer,
 	}
 	if cfg.TLS != nil {
 		control.NodeName, control.Plaintext = cfg.NodeName, cfg.AllowPlaintext

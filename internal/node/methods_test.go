@@ -96,6 +96,22 @@ func repliesTimed(n *node.Node, method string) (calls float64) {
 	return calls
 }
 
+func TestCurrentRateFollowsTheLoad(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreMemory, func(w *members) {
+		w.kinds = []*grains.Kind{chores()}
+		n := w.openAll("")[0].Node
+		w.pass(time.Minute)
+		for range 250 {
+			_, _ = choreDo.Call(w.Context(), n, "k", "")
+			w.pass(20 * time.Millisecond)
+		}
+		if m := methodsOf(w.T, n)["Chore/Do call"]; m.GetCurrentRate() < 45 || m.GetCurrentRate() > 55 {
+			w.Errorf("after 5 s with 50 calls a second, the figures are %v", m)
+		}
+	})
+}
+
 // TestMethodsAreCounted runs handlers from every source and with every outcome, through embedded
 // calls and through a client's batches, on the nodes of a cluster.
 func TestMethodsAreCounted(t *testing.T) {

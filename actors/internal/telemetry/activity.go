@@ -17,15 +17,16 @@ const (
 	samplesPerSecond = 1000
 	// maxCountedSteps is the maximum number of a transaction's steps whose keys are counted.
 	maxCountedSteps = 64
+	// rateDecay is the decay of the rates of calls. They show 92 % of a change after 5 s.
+	rateDecay = 2 * time.Second
 )
 
-// Recorder holds a runtime's measurements of its load. The zero value is ready to use, and the methods may be
+// Recorder holds a runtime's measurements of its load. Call Init first. The other methods may be
 // called concurrently. An argument named now is a reading of one monotonic clock.
 type Recorder struct {
 	// Sampler selects the calls. Callers use only its methods Selects and Weight; mu serializes the others.
 	Sampler Sampler
-	// failed counts, by reason, the calls that failed through no fault of their callers. Calls
-	// that a shard rejects as OVERLOADED are counted in Totals instead.
+	// failed counts, by reason, the calls that failed through no fault of their callers.
 	failed  [64]atomic.Uint64
 	samples atomic.Uint64
 
@@ -38,6 +39,14 @@ type Recorder struct {
 	held         TopKeys // ranked by the time for which transactions held them
 	now          period
 	recentPoints recentPoints
+}
+
+// Init makes the rates of calls follow a new load within seconds. Waits and holds keep the usual decay, because
+// their averages must outlast single events.
+func (a *Recorder) Init() {
+	a.hot.decay = rateDecay
+	a.kinds.decay = rateDecay
+	a.written.decay = rateDecay
 }
 
 // period holds the measurements for the current point of the history.
@@ -113,20 +122,19 @@ func (a *Recorder) count(now time.Duration, kind, key string, operations float64
 	}
 }
 
-// Fail counts a failed operation, unless the failure was the caller's fault.
-func (a *Recorder) Fail(err error) {
-	e, ok := err.(*failure.Error)
-	if !ok {
-		return
-	}
-	switch e.Reason {
-	case failure.Internal, failure.HandlerFailed, failure.OutcomeUnknown, failure.StoreUnavailable:
-		a.failed[e.Reason].Add(1)
-	case failure.Overloaded:
-		if e.Unwrap() != nil { // the store refused the write
-			a.failed[e.Reason].Add(1)
-		}
+// Fail counts a call whose caller has got an error, unless that is the caller's fault. waits is set for a method
+// that may block, for which it is normal to reach its deadline, or to be sent to its shard's next owner.
+func (a *Recorder) Fail(reason failure.Reason, waits bool) {
+	counts := reason.Retryable()
+	switch reason {
+	case failure.Internal, failure.HandlerFailed, failure.OutcomeUnknown:
+		counts = true
+	case failure.DeadlineExceeded, failure.NotOwner, failure.Stopping:
+		counts = !waits
 	default:
+	}
+	if counts {
+		a.failed[reason].Add(1)
 	}
 }
 
@@ -200,7 +208,7 @@ const (
 )
 
 // Totals holds counters that are summed over all shards since the node started.
-type Totals struct{ Overloaded, Defects, Kept, Evicted uint64 }
+type Totals struct{ Defects, Kept, Evicted uint64 }
 
 // recentPoints holds the most recent points, oldest first. Points are immutable.
 type recentPoints struct {
@@ -231,15 +239,11 @@ func (a *Recorder) EndPoint(at time.Time, totals func() Totals) {
 		Defects: sum.Defects - h.last.Defects, Kept: sum.Kept - h.last.Kept, Evicted: sum.Evicted - h.last.Evicted,
 		Failed: make(map[string]uint64),
 	}
-	failed := func(reason failure.Reason, n uint64) {
-		if n > 0 {
-			point.Failed[reason.String()] += n
-		}
-	}
-	failed(failure.Overloaded, sum.Overloaded-h.last.Overloaded)
 	for i := range a.failed {
 		n := a.failed[i].Load()
-		failed(failure.Reason(i), n-h.failed[i])
+		if n > h.failed[i] {
+			point.Failed[failure.Reason(i).String()] = n - h.failed[i]
+		}
 		h.failed[i] = n
 	}
 	a.now = period{}

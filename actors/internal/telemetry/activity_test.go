@@ -53,8 +53,10 @@ func TestHistoryKeepsTheChangesOfTheLastHour(t *testing.T) {
 	start := time.Unix(1_800_000_000, 0)
 	for i := range keptPoints + 5 {
 		sum.Evicted += 2
-		a.Fail(failure.New(failure.Internal, "a bug"))
-		a.Fail(failure.New(failure.InvalidField, "the caller's fault"))
+		a.Fail(failure.Moving, true)
+		a.Fail(failure.DeadlineExceeded, false)
+		a.Fail(failure.DeadlineExceeded, true)
+		a.Fail(failure.InvalidField, false)
 		a.EndPoint(start.Add(time.Duration(i)*pointEvery), func() Totals { return sum })
 	}
 	out := new(quernv1.NodeActivity)
@@ -63,8 +65,27 @@ func TestHistoryKeepsTheChangesOfTheLastHour(t *testing.T) {
 		t.Fatalf("got %d points, want %d", len(out.GetPoints()), keptPoints)
 	}
 	for _, point := range out.GetPoints() {
-		if point.GetEvicted() != 2 || !maps.Equal(point.GetFailed(), map[string]uint64{failure.Internal.String(): 1}) {
+		if point.GetEvicted() != 2 || !maps.Equal(point.GetFailed(), map[string]uint64{"MOVING": 1, "DEADLINE_EXCEEDED": 1}) {
 			t.Fatalf("got the point %v", point)
+		}
+	}
+}
+
+func TestRatesFollowALoadWithinSeconds(t *testing.T) {
+	t.Parallel()
+	var a Recorder
+	a.Init()
+	a.AddKey(0, "counter", "earlier", 1, true)
+	now := time.Minute
+	for range 500 {
+		now += 10 * time.Millisecond
+		a.AddKey(now, "counter", "hits", 20, true)
+	}
+	out := new(quernv1.NodeActivity)
+	a.Report(now, out)
+	for _, rate := range []float64{out.GetOperations(), out.GetKindOperations()["counter"], out.GetHot()[0].GetOperations(), out.GetWritten()[0].GetOperations()} {
+		if rate < 1800 || rate > 2000 {
+			t.Errorf("after 5 s with 2,000 calls a second, the report is %v", out)
 		}
 	}
 }

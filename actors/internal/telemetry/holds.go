@@ -7,7 +7,7 @@ const (
 	// failure, which says nothing about the load.
 	longestHold = time.Second
 	// holdsKnownAfter is the time from the first hold until the averages no longer depend on single holds.
-	holdsKnownAfter = decay / 2
+	holdsKnownAfter = usualDecay / 2
 )
 
 // HoldLoad describes how much transactions have recently held the grains of a node.

@@ -82,7 +82,7 @@ func (s *snapshot) states(k measuredKind) (written, bytes uint64) {
 // Activity returns the recent figures of each series.
 func (ms *Methods) Activity(at time.Duration) (all []*quernv1.MethodActivity) {
 	ms.mu.Lock()
-	then := ms.older
+	then, lately := ms.recent.older, ms.current.older
 	ms.mu.Unlock()
 	now := ms.snapshot(at)
 	seconds := max(1, (now.at - then.at).Seconds())
@@ -99,7 +99,8 @@ func (ms *Methods) Activity(at time.Duration) (all []*quernv1.MethodActivity) {
 			rate := func(outcome int) float64 { return float64(runs[outcome]-before[outcome]) / seconds }
 			all = append(all, &quernv1.MethodActivity{
 				Kind: of.Kind, Method: of.Method, Source: of.Source, Slow: of.Slow, StateBytes: stateBytes,
-				Runs: runs[OutcomeOK] + runs[OutcomeRefused] + runs[OutcomeFailed], Refused: runs[OutcomeRefused], Failed: runs[OutcomeFailed],
+				CurrentRate: float64(now.total(of)-lately.total(of)) / max(1, (now.at-lately.at).Seconds()),
+				Runs:        now.total(of), Refused: runs[OutcomeRefused], Failed: runs[OutcomeFailed],
 				Rate: rate(OutcomeOK) + rate(OutcomeRefused) + rate(OutcomeFailed), RefusedRate: rate(OutcomeRefused), FailedRate: rate(OutcomeFailed),
 				Handler: now.times[i].handler.since(&then.times[i].handler), Reply: now.times[i].reply.since(&then.times[i].reply),
 			})

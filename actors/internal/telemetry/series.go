@@ -72,8 +72,8 @@ type Methods struct {
 	ticked   time.Duration // only the sweeper uses this field
 
 	mu sync.Mutex // protects the fields below
-	// Recent figures are the differences from the older snapshot. See Methods.Tick.
-	older, newer *snapshot
+	// recent is the base of most figures, and current that of the current rates.
+	recent, current window
 }
 
 // measuredKind locates the measurements of a kind. It is zero if the kind is not measured.
@@ -147,8 +147,9 @@ func (ms *Methods) Init(kinds []kind.Kind, now time.Duration) {
 		}
 	}
 	ms.ticked = now
-	ms.older = ms.snapshot(ms.ticked)
-	ms.newer = ms.older
+	first := ms.snapshot(now)
+	ms.recent = window{every: snapshotEvery, older: first, newer: first}
+	ms.current = window{every: currentEvery, older: first, newer: first}
 }
 
 // Locate returns the index of a kind's first series, and of the first counter of its state sizes.
@@ -227,8 +228,18 @@ type snapshot struct {
 	times  []seriesTimes // indexed like Methods.series
 }
 
-// snapshotEvery is the interval between the snapshots from which recent figures are computed.
-const snapshotEvery = 30 * time.Second
+// These are the intervals between the snapshots from which recent figures, and current rates, are computed.
+const (
+	snapshotEvery = 30 * time.Second
+	currentEvery  = 2 * time.Second
+)
+
+// A window holds the two latest of the snapshots that are taken at an interval. Figures are the differences from the
+// older one, so they cover between one and two intervals.
+type window struct {
+	every        time.Duration
+	older, newer *snapshot
+}
 
 func (ms *Methods) snapshot(now time.Duration) *snapshot {
 	taken := &snapshot{at: now, counts: make([]uint64, ms.counters), times: make([]seriesTimes, len(ms.series))}
@@ -253,6 +264,12 @@ func (s *snapshot) runs(of *Series) [outcomes]uint64 {
 	return [outcomes]uint64(s.counts[of.index*outcomes:])
 }
 
+// total returns the number of a series' runs.
+func (s *snapshot) total(of *Series) uint64 {
+	runs := s.runs(of)
+	return runs[OutcomeOK] + runs[OutcomeRefused] + runs[OutcomeFailed]
+}
+
 // Tick adapts the samplers, and takes a snapshot if one is due. The sweeper calls it.
 func (ms *Methods) Tick(now time.Duration) {
 	for i := range ms.series {
@@ -264,7 +281,9 @@ func (ms *Methods) Tick(now time.Duration) {
 	ms.ticked = now
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	if now-ms.newer.at >= snapshotEvery {
-		ms.older, ms.newer = ms.newer, ms.snapshot(now)
+	for _, w := range []*window{&ms.recent, &ms.current} {
+		if now-w.newer.at >= w.every {
+			w.older, w.newer = w.newer, ms.snapshot(now)
+		}
 	}
 }

@@ -12,8 +12,8 @@ import (
 const MaxTop = 50
 
 const (
-	// decay is the time in which a weight falls to 1/e of its value.
-	decay = 10 * time.Second
+	// usualDecay is the default of TopKeys.decay.
+	usualDecay = 10 * time.Second
 	// capacity is the number of keys that are tracked.
 	capacity = 256
 	// minSamples is the number of samples that a key needs to count as frequent. A key with fewer
@@ -31,6 +31,8 @@ type keyID struct{ kind, key string }
 //
 // All times that are passed to the methods of a TopKeys must be measured from the same origin.
 type TopKeys struct {
+	// decay is the time in which a weight falls to 1/e of its value. The first Add replaces 0 with usualDecay.
+	decay time.Duration
 	index map[keyID]int // the position of each key in the slice keys
 	keys  []countedKey
 	total float64
@@ -56,10 +58,11 @@ type KeyRate struct {
 func (t *TopKeys) Add(kind, key string, weight float64, now time.Duration) {
 	if t.index == nil {
 		t.index = make(map[keyID]int)
+		t.decay = cmp.Or(t.decay, usualDecay)
 		t.began = now
 		t.scaled = now
 	}
-	if now-t.scaled > 100*decay {
+	if now-t.scaled > 100*t.decay {
 		t.rescale(now)
 	}
 	weight *= t.scale(now)
@@ -118,7 +121,7 @@ func (t *TopKeys) Top(now time.Duration) (top []KeyRate) {
 
 // scale returns the factor for a weight that is added now.
 func (t *TopKeys) scale(now time.Duration) float64 {
-	return math.Exp(float64(now-t.scaled) / float64(decay))
+	return math.Exp(float64(now-t.scaled) / float64(t.decay))
 }
 
 // rescale resets the factor to 1 so that the weights do not overflow.
@@ -137,6 +140,6 @@ func (t *TopKeys) rate(sum float64, now time.Duration) float64 {
 	if t.index == nil {
 		return 0
 	}
-	span := decay.Seconds() * (1 - math.Exp(-float64(now-t.began)/float64(decay)))
+	span := t.decay.Seconds() * (1 - math.Exp(-float64(now-t.began)/float64(t.decay)))
 	return sum / t.scale(now) / max(span, 1)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster/controller"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node/backups"
 	"github.com/quern-io/quern/internal/observe/problem"
@@ -213,6 +214,10 @@ func (f *Facts) slownessRemedy(usual string) string {
 	return usual + " A machine that is short of CPU has the same effect."
 }
 
+// unexplained has the reasons of failed calls that need a finding of their own. For a reason such as MOVING or READ_ONLY,
+// another finding names the cause, and ends with it.
+var unexplained = []failure.Reason{failure.HandlerFailed, failure.Internal, failure.OutcomeUnknown, failure.Overloaded, failure.StoreUnavailable}
+
 // activityFindings returns the problems that show in a node's activity over the last hour.
 func (f *Facts) activityFindings() (found findings) {
 	now := f.Activity
@@ -228,9 +233,9 @@ func (f *Facts) activityFindings() (found findings) {
 		evicted += p.GetEvicted()
 		commits = addCounts(commits, p.GetCommits())
 	}
-	for _, reason := range slices.Sorted(maps.Keys(failed)) {
-		if rate := float64(failed[reason]) / seconds; rate > problem.CallsFail.Limit {
-			found.add(problem.CallsFail, "%.0f calls per second fail with %s", rate, reason)
+	for _, reason := range unexplained {
+		if rate := float64(failed[reason.String()]) / seconds; rate > problem.CallsFail.Limit {
+			found.add(problem.CallsFail, "%.0f calls per second fail with %s", rate, reason.String())
 		}
 	}
 	if slow := actors.Quantile(commits, 0.99); slow > problem.CommitsSlow.Limit && !f.Store.throttles() {

@@ -63,6 +63,7 @@ func summarize(l *quernv1.Latency) {
 
 func addMethod(sum, m *quernv1.MethodActivity) {
 	sum.Rate += m.GetRate()
+	sum.CurrentRate += m.GetCurrentRate()
 	sum.RefusedRate += m.GetRefusedRate()
 	sum.FailedRate += m.GetFailedRate()
 	sum.Runs += m.GetRuns()

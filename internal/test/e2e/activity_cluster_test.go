@@ -39,6 +39,11 @@ func TestActivityOfCluster(t *testing.T) {
 	next := time.NewTicker(50 * time.Millisecond)
 	defer next.Stop()
 	for told := map[string]bool{}; len(told) < len(owners); <-next.C {
+		for i := range 30 { // a key stays hot only for seconds
+			if _, err := nodes[0].Counter(fmt.Sprint("k", i)).Add(ctx, 1); err != nil {
+				t.Fatal(err)
+			}
+		}
 		a, err := admin.Of(c).Activity(ctx)
 		if err != nil {
 			t.Fatal(err)

@@ -54,6 +54,7 @@ type Control struct {
 
 	Log     *slog.Logger
 	Metrics *metrics.Set
+	Failed  func(*handles.Method, failure.Reason) // may be nil; see server.Config
 	Tracer  *tracing.Tracer
 
 	refusals Pacer
@@ -108,7 +109,18 @@ func (e *Endpoint) Over(t Transport) *Endpoint {
 // Refuse counts a failed call, and returns the error to give to the transport.
 func (e *Endpoint) Refuse(ctx context.Context, why *failure.Error) error {
 	e.metrics.Fail(why.Reason)
+	e.control.ReportFailure(e.Method, why.Reason)
 	return e.Transport.Fail(ctx, why)
+}
+
+// PeerKind is the kind of the methods that only nodes may call.
+const PeerKind = "peer"
+
+// ReportFailure passes the failure of a call that has not been forwarded to c.Failed.
+func (c *Control) ReportFailure(m *handles.Method, reason failure.Reason) {
+	if c.Failed != nil && m.Kind != PeerKind {
+		c.Failed(m, reason)
+	}
 }
 
 // Work is what a call does once it has been admitted. The type is an interface instead of a

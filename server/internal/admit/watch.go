@@ -176,8 +176,9 @@ func (e *Endpoint) ended(ctx context.Context, err error) error {
 	}
 	why := e.control.Failure(ctx, e.Method.Procedure, err)
 	if why.Reason != failure.Canceled && !errors.Is(why, ErrLoginDue) {
-		return e.Refuse(ctx, why)
+		e.metrics.Fail(why.Reason)
+	} else {
+		e.metrics.OK.Inc()
 	}
-	e.metrics.OK.Inc()
 	return e.Transport.Fail(ctx, why)
 }

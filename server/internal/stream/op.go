@@ -275,6 +275,14 @@ func (o *operation) Completed(epoch uint64, err error) {
 	o.answer(o.revocable.ended(err))
 }
 
+// countFailed counts a failed call, which the given number of nodes have forwarded.
+func (s *stream) countFailed(of *Method, hops uint32, reason failure.Reason) {
+	of.metrics.Fail(reason)
+	if hops == 0 {
+		s.service.control.ReportFailure(of.method, reason)
+	}
+}
+
 // answer appends the operation's reply or error to the stream's buffers.
 func (o *operation) answer(err error) {
 	s := o.stream
@@ -286,7 +294,7 @@ func (o *operation) answer(err error) {
 	succeeded := o.spec.metrics
 	if err != nil {
 		e = s.failure(err)
-		succeeded.Fail(e.Reason)
+		s.countFailed(o.spec, o.passage.Hops, e.Reason)
 		succeeded = nil
 	}
 	if audit := s.auditOf(o.spec, o.op.Request); audit != nil {
@@ -307,7 +315,7 @@ func (o *operation) answer(err error) {
 		size = o.replySize()
 		e = o.reserveReply(size)
 		if e != nil && e != errQueryReply { // the client hides that error
-			o.spec.metrics.Fail(e.Reason)
+			s.countFailed(o.spec, o.passage.Hops, e.Reason)
 		}
 	}
 	if e == nil && !deferred {
