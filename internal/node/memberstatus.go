@@ -101,6 +101,13 @@ func copyDetails(to, reported *quernv1.ClusterNode) {
 	to.Release = reported.GetRelease()
 	to.DiskFreeBytes = reported.DiskFreeBytes
 	to.HandingOverVote = reported.GetHandingOverVote()
+	to.LacksConsul = reported.GetLacksConsul()
+}
+
+// lacksConsul reports whether Consul fails to respond. A node that cannot commit has ended its session, and cannot tell.
+func (m *member) lacksConsul() bool {
+	ctl := m.controller.Load()
+	return ctl != nil && !ctl.Answered() && (m.replica == nil || m.replica.Failing() == nil)
 }
 
 // describeMoves fills in this node's information about shard moves.

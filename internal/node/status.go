@@ -58,6 +58,7 @@ func (n *Node) describeSelf(to *quernv1.ClusterNode) {
 	if n.member != nil {
 		n.member.describeMoves(to)
 		n.member.replica.Describe(to)
+		to.LacksConsul = n.member.lacksConsul()
 	}
 	to.CpuSeconds, to.MemoryBytes = n.env.CPUTime().Seconds(), n.env.ResidentBytes()
 	to.Release = machine.Release()

@@ -7,8 +7,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// JudgeStops sets the verdict of each node in a cluster's status. A node may be stopped if the store keeps its majority
-// without the node, and if the node neither has nor accepts shards. A single node gets no verdict.
+// JudgeStops sets the verdict of each node in a cluster's status. A node may be stopped if it neither has nor accepts
+// shards, if all nodes reach Consul, and if the store keeps its majority without the node and without the others that are out
+// of service. So all nodes that may be stopped may also be stopped together. A single node gets no verdict.
 func JudgeStops(status *quernv1.ClusterServiceStatusResponse) {
 	if status.GetCluster() == "" {
 		return
@@ -21,22 +22,28 @@ func JudgeStops(status *quernv1.ClusterServiceStatusResponse) {
 		if n.GetState() == stateReady {
 			all.ready++
 		}
+		if n.GetLacksConsul() {
+			all.lackConsul = append(all.lackConsul, n.GetNode())
+		}
 	}
 	for _, n := range status.GetNodes() {
 		n.Stop = all.judge(n)
 	}
 }
 
-// These are the states of a node in which it accepts shards, now or soon.
+// In the first two of these states, a node accepts shards, now or soon.
 const (
-	stateReady   = "ready"
-	stateJoining = "joining"
+	stateReady    = "ready"
+	stateJoining  = "joining"
+	stateDraining = "draining"
+	stateCordoned = "cordoned"
 )
 
 // census is what the verdicts need to know about the whole cluster.
 type census struct {
-	voters []*quernv1.ClusterNode
-	ready  int // the number of nodes that accept shards
+	voters     []*quernv1.ClusterNode
+	ready      int // the number of nodes that accept shards
+	lackConsul []string
 }
 
 // judge names the gravest obstacle.
@@ -51,9 +58,15 @@ func (c *census) judge(n *quernv1.ClusterNode) *quernv1.StopVerdict {
 	switch {
 	case n.GetShards() > 0 && state == StateUnreachable:
 		return &quernv1.StopVerdict{Reason: "it is not responding, and its shards have not been taken over yet", Temporary: true}
+	case len(c.lackConsul) > 0:
+		reason := "Consul does not respond to " + c.lackConsul[0]
+		if len(c.lackConsul) > 1 {
+			reason = fmt.Sprintf("Consul does not respond to %d nodes", len(c.lackConsul))
+		}
+		return &quernv1.StopVerdict{Reason: reason + ", so no shard can move, and a stopped node cannot rejoin", Temporary: true}
 	case n.GetShards() > 0 && !othersAccept:
 		return &quernv1.StopVerdict{Reason: "no other node accepts its shards"}
-	case n.GetShards() > 0 && state == "draining":
+	case n.GetShards() > 0 && state == stateDraining:
 		return &quernv1.StopVerdict{Reason: "it is still handing over its shards", Temporary: true}
 	case n.GetShards() > 0:
 		return &quernv1.StopVerdict{Reason: "it has shards, so drain it first"}
@@ -68,15 +81,27 @@ func (c *census) judge(n *quernv1.ClusterNode) *quernv1.StopVerdict {
 	}
 }
 
-// judgeVote returns nil if the other voters can commit without n.
+// isOutOfService reports whether an operator has prepared a node for its stop.
+func isOutOfService(n *quernv1.ClusterNode) bool {
+	return n.GetState() == stateDraining || (n.GetState() == stateCordoned && n.GetShards() == 0)
+}
+
+// judgeVote returns nil if the other voters can commit without n. If n is out of service, the others that are do not count.
 func (c *census) judgeVote(n *quernv1.ClusterNode) *quernv1.StopVerdict {
 	var working, running int
 	var troubles []string
+	risk := "would"
 	for _, other := range c.voters {
 		switch name, replica := other.GetNode(), other.GetReplica(); {
 		case other == n:
 		case other.GetState() == StateUnreachable:
 			troubles = append(troubles, name+" is down")
+		case isOutOfService(n) && isOutOfService(other):
+			troubles = append(troubles, name+" is out of service too (put one of the two back in service)")
+			risk = "could"
+			if other.GetHandingOverVote() {
+				running++
+			}
 		case replica == ReplicaVotes || replica == ReplicaCopy: // a copy counts while a vote moves to it
 			working++
 			running++
@@ -92,7 +117,7 @@ func (c *census) judgeVote(n *quernv1.ClusterNode) *quernv1.StopVerdict {
 	if working >= majority {
 		return nil
 	}
-	reason := fmt.Sprintf("the cluster would stop, because the store needs %d of its %d voters", majority, len(c.voters))
+	reason := fmt.Sprintf("the cluster %s stop, because the store needs %d of its %d voters", risk, majority, len(c.voters))
 	if len(c.voters) == 1 {
 		reason = "the cluster would stop, because it is the store's only voter"
 	}

@@ -10,14 +10,21 @@ import (
 
 func TestJudgeStops(t *testing.T) {
 	t.Parallel()
-	// A node is written as its state, its shards, its replica, and whether it is a voter. The verdict is about the first.
+	// A node is written as its state, its shards, its replica, whether it is a voter, and an optional mark. The verdict is about the first.
 	const serving, drained, down = "ready 4 votes voter", "draining 0 votes voter", "unreachable 0 away voter"
 	for _, test := range []struct {
 		nodes           []string
 		verdict, reason string
 	}{
 		{[]string{drained, serving, serving}, "safe", "the other voters are a majority"},
-		{[]string{drained, drained, serving}, "safe", "as long as they keep running"},
+		{[]string{drained, drained, serving}, "unsafe", "needs 2 of its 3 voters, and n2 is out of service too"},
+		{[]string{drained, "cordoned 0 votes voter", serving}, "unsafe", "n2 is out of service too"},
+		{[]string{drained, "cordoned 4 votes voter", serving}, "safe", "as long as they keep running"},
+		{[]string{drained, "draining 0 votes moving", serving, "ready 4 copy -"}, "wait", "n2 is out of service too"},
+		{[]string{drained, drained, serving, serving, serving}, "safe", "majority"},
+		{[]string{serving, drained, serving}, "unsafe", "drain it first"},
+		{[]string{drained, serving + " no-consul", serving}, "wait", "Consul does not respond to n2,"},
+		{[]string{"ready 2 - - no-consul", "ready 2 - - no-consul"}, "wait", "Consul does not respond to 2 nodes"},
 		{[]string{drained, down, serving}, "unsafe", "needs 2 of its 3 voters, and n2 is down"},
 		{[]string{serving, down, serving}, "unsafe", "n2 is down"},
 		{[]string{drained, down, serving, serving, serving}, "safe", "majority"},
@@ -42,7 +49,7 @@ func TestJudgeStops(t *testing.T) {
 			f := strings.Fields(node)
 			status.Nodes = append(status.Nodes, &quernv1.ClusterNode{
 				Node: "n" + strconv.Itoa(i+1), State: f[0], Shards: uint32(f[1][0] - '0'), Replica: strings.Trim(f[2], "-"),
-				Voter: f[3] != "-", HandingOverVote: f[3] == "moving",
+				Voter: f[3] != "-", HandingOverVote: f[3] == "moving", LacksConsul: len(f) > 4,
 			})
 		}
 		JudgeStops(status)
