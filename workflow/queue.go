@@ -143,8 +143,9 @@ type DeadJob[Q any] struct {
 type PendingJob struct {
 	ID, Group string
 	Running   bool
-	Attempts  int    // including a running one
-	Fault     *Fault `json:",omitempty"` // of the latest attempt that has failed, or of the failed job that it has replaced
+	Attempts  int       // including a running one
+	At        time.Time `json:",omitzero"`  // set if the job waits for that time, which is its Job.At or that of its next attempt
+	Fault     *Fault    `json:",omitempty"` // of the latest attempt that has failed, or of the failed job that it has replaced
 }
 
 // Stats counts the jobs of a queue.

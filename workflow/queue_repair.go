@@ -142,7 +142,11 @@ func (k *queueKind) pending(_ *queueState, t *grains.View, from string) ([]Pendi
 	for _, table := range []jobTable{k.running, k.waiting} {
 		full := len(page) + pageItems
 		for id, j := range table.From(t, from) {
-			page = append(page, PendingJob{ID: id, Group: j.Group, Running: j.Token != "", Attempts: j.Attempt, Fault: j.Fault})
+			one := PendingJob{ID: id, Group: j.Group, Running: j.Token != "", Attempts: j.Attempt, Fault: j.Fault}
+			if at := max(j.Timer.At, j.Due); !one.Running && at > t.Now().UnixMilli() {
+				one.At = time.UnixMilli(at).UTC()
+			}
+			page = append(page, one)
 			if len(page) == full {
 				break
 			}

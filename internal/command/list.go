@@ -105,9 +105,21 @@ func (k *grainListCommand) Run(ctx context.Context, a *app) error {
 		}
 		return string(state), struct {
 			grainReply
+			ExpiresAt   time.Time         `json:"expires_at,omitzero"`
 			Collections []shownCollection `json:"collections,omitempty"`
-		}{grainReply{*k.Kind, one.GetKey(), state}, collectionsOf(one)}
+		}{grainReply{*k.Kind, one.GetKey(), state}, expiryOf(one), collectionsOf(one)}
 	})
+}
+
+// grainColumns returns the further columns of a grain that has collections or an expiry, each after a tab.
+func (a *app) grainColumns(one *quernv1.ListedKey) (text string) {
+	if one.Collections != nil {
+		text = "\t" + a.out.cell(collectionSizes(collectionsOf(one)))
+	}
+	if expires := expiryOf(one); !expires.IsZero() {
+		text += "\t" + expiryText(expires)
+	}
+	return text
 }
 
 // list prints one line for each key. The function "show" formats a key's value, both as text and as
@@ -140,10 +152,8 @@ func (k *lister) list(ctx context.Context, a *app, kind string, show func(*quern
 			unreadable = append(unreadable, one.GetKey())
 		case k.JSON:
 			a.printJSON(result)
-		case one.Collections != nil:
-			_, _ = lines.WriteString(a.out.cell(one.GetKey()) + "\t" + a.out.cell(value) + "\t" + a.out.cell(collectionSizes(collectionsOf(one))) + "\n")
 		default:
-			_, _ = lines.WriteString(a.out.cell(one.GetKey()) + "\t" + a.out.cell(value) + "\n")
+			_, _ = lines.WriteString(a.out.cell(one.GetKey()) + "\t" + a.out.cell(value) + a.grainColumns(one) + "\n")
 		}
 		shown++
 		if shown == k.Limit || a.out.err != nil {

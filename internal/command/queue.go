@@ -22,7 +22,7 @@ import (
 )
 
 type queueCommands struct {
-	Show      queueShowCommand      `cmd:"" help:"Print how many jobs a queue has, its limits, and its first running, failing and dead jobs."`
+	Show      queueShowCommand      `cmd:"" help:"Print how many jobs a queue has, its limits, and its first running, failing, delayed and dead jobs."`
 	Pause     queuePauseCommand     `cmd:"" help:"Keep the jobs of a queue from starting. Running attempts go on."`
 	Resume    queuePauseCommand     `cmd:"" help:"Let the jobs of a paused queue start again."`
 	Retry     queueRetryCommand     `cmd:"" help:"Put a dead job back into its queue. With --all, retry all dead jobs."`
@@ -65,7 +65,7 @@ func (k *queueShowCommand) Run(ctx context.Context, a *app) error {
 		}
 		header := "\nJOB\tGROUP\tSTATUS\n"
 		for _, j := range pending {
-			if j.Running || j.Fault != nil {
+			if j.Running || j.Fault != nil || !j.At.IsZero() {
 				fmt.Fprintln(t, header+a.out.row(j.ID, j.Group, jobText(j)))
 				header = ""
 			}
@@ -83,6 +83,9 @@ func jobText(j workflow.PendingJob) string {
 	text := fmt.Sprint("waiting, attempts: ", j.Attempts)
 	if j.Running {
 		text = fmt.Sprint("running, attempt ", j.Attempts)
+	}
+	if !j.At.IsZero() {
+		text += ", due at " + timeCell(j.At)
 	}
 	if j.Fault != nil {
 		text += ", last error: " + faultText(j.Fault)

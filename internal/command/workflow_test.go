@@ -213,7 +213,7 @@ func TestShowSaysWhyARunWaits(t *testing.T) {
 	id := leases[0].ID
 	o.want("queue show Labels main", 0, `\n`+id+` +- +running, attempt 1\n`, "")
 	o.want("queue interrupt Labels main "+id, 0, `interrupted\n$`, "queue-interrupt")
-	o.want("workflow show Order p", 0, id+` is waiting, attempts: 1, last error: CANCELED: the attempt was interrupted\n`, "")
+	o.want("workflow show Order p", 0, id+` is waiting, attempts: 1, (due at \S+, )?last error: CANCELED: the attempt was interrupted\n`, "")
 
 	o.start("d", "down")
 	o.await("grain show Order d", "the bank is down")

@@ -236,5 +236,6 @@ func list(one *quernv1.ListedKey, key string, reply proto.Message) {
 		one.Value = &quernv1.ListedKey_Lock{Lock: value}
 	case *quernv1.GrainReply:
 		one.Value = &quernv1.ListedKey_Grain{Grain: string(value.GetReply())}
+		one.ExpiresAtMs = value.GetExpiresAtMs()
 	}
 }
