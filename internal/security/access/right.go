@@ -45,6 +45,9 @@ func (r right) String() string {
 		if r.verb == write {
 			word = "write "
 		}
+		if r.kind == anyKind { // no right covers a prefix in all kinds
+			return word + anyKind
+		}
 		line := word + r.kind + " " + r.key
 		if r.all {
 			line += "*"

@@ -14,3 +14,12 @@ func TestFutureEpochsAreForOperators(t *testing.T) {
 		}
 	}
 }
+
+func TestScanOfAllKindsNamesARightThatExists(t *testing.T) {
+	t.Parallel()
+	for _, prefix := range []string{"", "acme/"} {
+		if needed, _ := scanItem(&quernv1.MessageServiceListRequest{Prefix: prefix}, 0); needed.String() != "read *" {
+			t.Errorf("the prefix %q needs the right %s", prefix, needed)
+		}
+	}
+}
