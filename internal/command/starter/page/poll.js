@@ -1,6 +1,6 @@
 import { connect } from "./api/quern.js";
 
-const [list, form, input, button, total, outcome] = ["ul", "form", "input", "button", "#total", "#outcome"].map((name) => document.querySelector(name));
+const [list, form, input, button, total, outcome] = ["ul", "form", "input", "form button", "#total", "#outcome"].map((name) => document.querySelector(name));
 
 let votes; // pairs of an answer and its count
 let isLive = true;
@@ -25,12 +25,16 @@ function draw() {
   const sum = votes.reduce((all, [, n]) => all + n, 0);
   total.textContent = sum === 0 ? "Nobody has voted yet. Be the first." : `${sum} ${sum === 1 ? "vote" : "votes"} so far.`;
   const element = (name, textContent) => Object.assign(document.createElement(name), { textContent });
+  const focused = document.activeElement.closest("li button")?.value;
   list.replaceChildren(...votes.map(([answer, n]) => {
-    const item = element("li", "");
-    item.append(element("bdi", answer), element("strong", n));
-    item.style.setProperty("--share", `${(100 * n) / sum}%`);
+    const [item, choice] = [element("li", ""), element("button", "")];
+    choice.value = answer;
+    choice.append(element("bdi", answer), element("strong", n));
+    choice.style.setProperty("--share", `${(100 * n) / sum}%`);
+    item.append(choice);
     return item;
   }));
+  [...list.querySelectorAll("button")].find(({ value }) => value === focused)?.focus();
 }
 
 // A vote keeps its idempotency key until its outcome is known. So it counts once, even if the node crashes,
@@ -48,6 +52,15 @@ input.value = [...unsettled.keys()].at(-1) ?? "";
 drawForm("");
 input.oninput = () => drawForm("");
 button.onclick = (click) => click.detail < 2; // a double click is one vote
+
+// Tapping an answer enters it. It casts no vote, because the answers may have just changed places.
+list.onclick = ({ target }) => {
+  const choice = target.closest("button");
+  if (!choice || input.readOnly) return;
+  input.value = choice.value;
+  drawForm("");
+  button.focus();
+};
 
 form.onsubmit = async (event) => {
   event.preventDefault();
