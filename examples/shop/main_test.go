@@ -84,6 +84,9 @@ func (url remoteCards) Charge(a *workflow.Attempt, cents int64) (string, error) 
 	if response.StatusCode == http.StatusPaymentRequired {
 		return "", Declined
 	}
+	if response.StatusCode != http.StatusOK {
+		return "", errors.New(response.Status)
+	}
 	return a.ID(), nil
 }
 

@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -49,6 +50,8 @@ type shop struct {
 
 	web, listen, data, url string
 	answers                sync.RWMutex // while the test holds it, the provider charges but does not answer
+	// If trouble is set, it runs after each charge, and can spoil the answer.
+	trouble atomic.Pointer[http.HandlerFunc]
 }
 
 func startShop(t *testing.T) *shop {
@@ -62,6 +65,9 @@ func startShop(t *testing.T) *shop {
 			return
 		}
 		s.charges.Store(string(id), cents)
+		if trouble := s.trouble.Load(); trouble != nil {
+			(*trouble)(w, r)
+		}
 		s.answers.RLock()
 		defer s.answers.RUnlock()
 	}))
@@ -379,4 +385,40 @@ func TestPurchasesAcrossACrash(t *testing.T) {
 	bob.Shows("#balance", "€20.00")
 	alice.sees("F5", "free")
 	s.expect(t, 10_00)
+}
+
+// TestProviderInTrouble buys while the provider charges, but fails or hangs. The seats must stay sold, and the card must be
+// charged once. A hanging attempt ends after a minute.
+func TestProviderInTrouble(t *testing.T) {
+	for name, trouble := range map[string]http.HandlerFunc{
+		"fails": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) },
+		"hangs": func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startShop(t)
+			var attempts atomic.Int32
+			s.trouble.Store(new(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				attempts.Add(1)
+				trouble(w, r)
+			})))
+			alice := s.visit().logIn("alice@example.com")
+			alice.hold("B5 B6")
+			alice.Use("Pay €60.00")
+			poll.Within(t, patience, "the provider is in trouble", func() bool { return attempts.Load() > 0 })
+			alice.Call("Page.reload", nil)
+			alice.Shows("#buy-note", "Your seats are safe")
+			alice.sees("B5", "held for you")
+			s.trouble.Store(nil)
+			alice.Shows("#orders", `^B5, B6\s+€50.00 wallet \+ €10.00 card\s+€60.00\s+Paid$`)
+			s.expect(t, 10_00)
+
+			alice.hold("F1 F2 F3 F4") // the card will be declined
+			alice.Use("Pay €120.00")
+			alice.Shows("#buy-note", "payment failed")
+			alice.Call("Page.reload", nil)
+			alice.Shows("#buy-note", "^$")
+			alice.Shows("#orders", `^F1–F4\s+The card payment failed`)
+		})
+	}
 }

@@ -186,7 +186,7 @@ function drawOrders() {
   $("no-orders").hidden = orders().length > 0;
   $("orders").replaceChildren(...orders().map(({ Seats, Wallet, Card, Status }) => {
     const parts = [Wallet > 0 && `${euros(Wallet)} wallet`, Card > 0 && `${euros(Card)} card`].filter(Boolean);
-    const payment = Status === "canceled" ? "You paid nothing" : parts.join(" + ");
+    const payment = Status === "canceled" ? "The card payment failed, so you paid nothing" : parts.join(" + ");
     return element("li", { className: `card ticket ${Status}` },
       element("div", {}, element("strong", {}, namesOf(Seats)), element("small", {}, payment)),
       element("div", {}, element("strong", {}, euros(Wallet + Card)), badge(Status)));
