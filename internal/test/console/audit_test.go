@@ -160,5 +160,5 @@ func BenchmarkLimits(b *testing.B) {
 	figure.Measure(b, "TestOverview", "TestBackupLine", "TestThousandNodes", "TestSupportQuestion", "TestConditions",
 		"TestIndexNotReady", "TestListRights", "TestHistoryPage", "TestKeyPages", "TestCollectionPages", "TestRights",
 		"TestKeyLists", "TestKindsPage", "TestStuckMessagesPage", "TestBackgroundPages", "TestTimeline", "TestApplication", "TestQueuePages",
-		"TestSigningIn", "TestStoppingNodes", "TestFindingEntries")
+		"TestSigningIn", "TestStoppingNodes", "TestFindingEntries", "TestStoredDataIsVisible")
 }

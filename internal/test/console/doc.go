@@ -6,5 +6,5 @@
 // must fit without breaking a word or a date. The flag -survey saves pictures of all those views.
 //
 // The tests of writes, outages and signing in reach the node through a network that delays each request by 100 ms, and can
-// lose or hold replies.
+// lose or hold replies. One test has nginx in front of the node.
 package console

@@ -105,7 +105,7 @@ func TestKeyPages(t *testing.T) {
 	b.audit("map")
 	b.Fill("textarea", "one\ntwo")
 	b.Use("Save")
-	b.Shows("main", "Saved.*Expires in")
+	b.Shows("main", "Saved.*Expires at")
 	if e, err := n.Map(odd).Get(ctx); err != nil || string(e.Value) != "one\r\ntwo" {
 		t.Errorf("the entry is %+v, %v", e, err)
 	}
@@ -178,7 +178,7 @@ users:
 	b.Shows(".value", "^0$")
 	b.lacks("Add|Set to")
 	b.Use("Overview")
-	b.Shows("h1", "Access denied")
+	b.Shows("main", "No keys found that you may read")
 
 	other := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(other.Close)

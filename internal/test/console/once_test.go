@@ -65,7 +65,7 @@ func TestOneIntentionIsOneWrite(t *testing.T) {
 		b.Shows(".said", "^Deposit may have been applied")
 		net.disturb("", nil)
 		b.Call("Page.reload", nil)
-		b.Shows(".said", "^Deposit may have been applied. It is safe to enter")
+		b.Shows(".said", `^Deposit may have been applied.*Request: 100\s`)
 		enter("100")
 		b.Use("Call")
 		b.Shows(".said", `^Deposit returned 112\s`)
@@ -95,16 +95,16 @@ func TestOneIntentionIsOneWrite(t *testing.T) {
 		b.Use("Save")
 		b.Shows(".said", `^Saved\.\s+This was already done`)
 
-		// After a reload, the same text makes another request, because the entry has another version.
+		// After a reload, the same text must repeat the first request, although the entry has another version.
 		net.disturb("/CompareAndSwap", loseReply)
 		b.Fill("textarea", "twice")
 		b.Use("Save")
 		b.Shows(".said", "^Saving the entry may have been applied")
 		net.disturb("", nil)
 		b.Call("Page.reload", nil)
-		b.Shows("main", `It is safe to enter.*Version \d`)
+		b.Shows("main", `It is safe to try again.*Version \d`)
 		b.Use("Save")
-		b.Shows(".said", "^The earlier attempt has reached the node")
+		b.Shows(".said", `^Saved\.`)
 	})
 }
 
@@ -162,7 +162,7 @@ func TestStarterPage(t *testing.T) {
 	b.Use("Vote")
 	b.Shows("#outcome", "may have been counted")
 	b.Fill("input", "salad")
-	b.Shows("button", "^Vote$")
+	b.Shows("form button", "^Vote$")
 	net.disturb("", nil)
 	b.Call("Page.reload", nil)
 	b.Shows("#outcome", "may have been counted")
@@ -171,6 +171,9 @@ func TestStarterPage(t *testing.T) {
 	b.Fill("input", odd+strings.Repeat("m", 30))
 	b.Use("Vote")
 	b.Shows("ul", `^soup\s+2\s+`+oddText+`m+\s+1$`)
+	b.Run(`() => document.querySelector("li button").click()`)
+	b.Press(browser.EnterKey)
+	b.Shows("ul", `^soup\s+3\s`)
 	b.auditAccessibility("poll")
 }
 

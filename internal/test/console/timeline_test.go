@@ -128,6 +128,7 @@ func TestTimeline(t *testing.T) {
 	b.openKey("Dunning", "small") // it has acted on its failure, so a retry would be refused
 	b.Shows(".title", "Failed")
 	b.Shows(".heading .toggles", "^$")
+	b.Shows("#run", `Why it cannot be retried\s+A retry repeats`)
 
 	b.Open("http://" + n.HTTPAddr() + "/console/#/key?kind=Dunning&key=dropped&stored=true")
 	b.Shows("#messages", "Drop")

@@ -140,6 +140,9 @@ func TestSigningIn(t *testing.T) {
 	b.lacks("Save|Delete")
 	b.Use("Keys")
 	b.Shows("main", `3 keys on this page\. Your rights cover only some.*motto.*acme/1\s+acme/own`)
+	b.Open(net.URL + "/console/#/messages")
+	b.Shows("#stuck", "acme/own")
+	b.lacks("beta/1|You need the right")
 	b.Open(net.URL + "/console/#/messages?kind=Account&prefix=acme/1")
 	b.Shows("#stuck", "CLOSED")
 	b.lacks("Retry|Drop|Select")
@@ -152,9 +155,13 @@ func TestSigningIn(t *testing.T) {
 	b.choose("method", "Deposit")
 	b.Use("Call")
 	b.Shows(".said", "is running")
+	b.Fill("#search input", "acme")
 	b.Use("Sign out")
 	release()
 	b.Shows("h1", "Sign in to see this page")
+	if text := b.Run(`() => document.querySelector("#search input").value`); text != "" {
+		t.Errorf("the search box still has %q", text)
+	}
 	b.signIn("of-support")
 	b.Shows("main", "Cents")
 	b.lacks("Deposit (is running|returned)")
@@ -164,6 +171,11 @@ func TestSigningIn(t *testing.T) {
 	grant(`"read map motto"`)
 	b.Shows("#outcome", `You need the right “read Account acme/\*”`)
 	b.lacks("acme/1")
+
+	grant("")
+	b.Shows("h1", "Access denied")
+	grant(`"read *"`)
+	b.Shows("#grains", "acme/1")
 }
 
 // TestStoppingNodes drains a node that may be stopped, and then one that holds the majority.
@@ -180,6 +192,10 @@ func TestStoppingNodes(t *testing.T) {
 		b.Use(button)
 	}
 	order("Cordon n2", "Cordon")
+	b.Shows("#nodes", `n2\s+cordoned`)
+	b.Use("Overview")
+	b.Shows(".heading", "1 node cordoned")
+	b.Use("Nodes")
 	b.Shows("#nodes", `n2\s+cordoned`)
 	order("Drain n2", "Drain")
 	b.Shows("#nodes", `n2\s+drained\s+voter\s+0\s+Can be stopped`)

@@ -11,6 +11,8 @@ export const isRestricted = () => Boolean(caller?.enforced);
 
 export const mayOperate = () => !isRestricted() || caller.rights.includes("operate");
 
+export const mayReadAll = () => !isRestricted() || caller.rights.some((right) => ["read *", "write *"].includes(right));
+
 // scopes returns the keys of a kind that the user may read or write. If a scope has the field all, its key is a prefix.
 export function scopes(verb, kind) {
   if (!isRestricted()) return [{ key: "", all: true }];

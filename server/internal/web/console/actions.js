@@ -4,34 +4,44 @@
 //
 //   title    names the change in a notice, such as "Deposit"
 //   of       is what the change applies to, and its request; equal titles and values are the same intention
-//   run      sends the change with the given idempotency key, and returns the text of the result
+//   run      passes the change's write to its first argument, which returns the reply; returns the text of the result,
+//            and throws if the reply says that the change was not made
 //   confirm  optionally asks the user first; run also gets its result, and does not start without one
 //   repeats  is true if it makes sense to apply the change twice, so that its notice offers that
 //   starts   is true if the change only starts something that may still fail, so that its notice claims no success
 //   reads    is true for a call that changes nothing, and whose outcome is therefore never unknown
 //
 // An action is a change that has begun. Its phase is running, unknown, done or failed. It belongs to the address at which
-// it began, and is shown only there. The tab stores the keys of the first two phases, so they survive a reload.
+// it began, and is shown only there. In the first two phases, the tab stores its write and its idempotency key, so that even
+// after a reload each attempt sends the same request.
 import { QuernError } from "../quern.js";
+import { exact, post } from "./api.js";
 import { h } from "./dom.js";
+import { isRecord, lines, shorten } from "./fields.js";
 import { errorText, name } from "./format.js";
 
 const storageName = "quern-actions";
 
-const actions = new Map(JSON.parse(sessionStorage.getItem(storageName) ?? "[]").map((action) => [action.id, { ...action, phase: "unknown" }]));
+const longestText = 300; // characters of a notice that stays in view
+
+const actions = new Map(exact(sessionStorage.getItem(storageName) ?? "[]").map((action) => [action.id, { ...action, phase: "unknown" }]));
 
 const isOpen = ({ phase }) => ["running", "unknown"].includes(phase);
 
-const idOf = ({ title, of }) => JSON.stringify([title, of]);
+// The order of a request's members does not make it another intention.
+const sorted = (_, value) => (isRecord(value) ? Object.fromEntries(Object.keys(value).sort().map((field) => [field, value[field]])) : value);
 
-const newKey = () => `console-${Date.now()}-${crypto.getRandomValues(new Uint32Array(4)).join("-")}`;
+const idOf = ({ title, of }) => JSON.stringify([title, of], sorted);
+
+export const newKey = () => `console-${Date.now()}-${crypto.getRandomValues(new Uint32Array(4)).join("-")}`;
 
 // events has the event "change" whenever the notices change, and "end" if the data may have changed too.
 export const events = new EventTarget();
 
 function changed() {
   const open = [...actions.values()].filter((action) => isOpen(action) && !action.change?.reads);
-  sessionStorage.setItem(storageName, JSON.stringify(open, ["id", "title", "address", "idempotencyKey"]));
+  const stored = open.map(({ id, title, address, idempotencyKey, write }) => ({ id, title, address, idempotencyKey, write }));
+  sessionStorage.setItem(storageName, JSON.stringify(stored));
   events.dispatchEvent(new Event("change"));
 }
 
@@ -55,26 +65,29 @@ export async function act(change) {
     changed();
     return false;
   }
-  if (earlier?.phase === "unknown" && earlier.send) return attempt(earlier);
+  if (earlier?.phase === "unknown" && earlier.change) return attempt(earlier);
   const answer = await (change.confirm?.() ?? true);
   if (!answer) return false;
-  const action = { change, id, title: change.title, address: location.hash, idempotencyKey: newKey(), ...(earlier?.phase === "unknown" && earlier) };
-  action.send = () => change.run(action.idempotencyKey, answer);
+  const action = { change, answer, id, title: change.title, address: location.hash, idempotencyKey: newKey(), ...(earlier?.phase === "unknown" && earlier) };
   actions.set(id, action);
   return attempt(action);
 }
 
 // submit is like act for a form, which still holds its change after that has been applied. The form applies
-// it again only after the user has edited it, or has asked for a repetition.
-export async function submit(change) {
+// it again only after the user has edited that form, or has asked for a repetition.
+export async function submit(form, change) {
   const earlier = actions.get(idOf(change));
-  if (earlier?.phase !== "done" || earlier.edited) return act(change);
-  Object.assign(earlier, { resubmitted: true, address: location.hash });
+  if (earlier?.phase !== "done" || earlier.edited) return act({ ...change, form });
+  Object.assign(earlier, { change: { ...change, form }, resubmitted: true, address: location.hash });
   changed();
   return false;
 }
 
-addEventListener("input", () => actions.forEach((action) => (action.edited = action.phase === "done")));
+addEventListener("input", ({ target }) => {
+  for (const action of actions.values()) {
+    if (action.phase === "done" && target.form && target.form === action.change?.form) action.edited = true;
+  }
+});
 
 // The second click of a double click is no intention. It may even hit another button, if the first has changed the page.
 addEventListener("click", (event) => {
@@ -83,47 +96,75 @@ addEventListener("click", (event) => {
   event.stopPropagation();
 }, { capture: true });
 
-const alreadyReceived = { phase: "done", tone: "dim", text: "The earlier attempt has reached the node, so this one has changed nothing. Check the result on this page." };
+// replyText describes a reply that the console cannot interpret.
+export function replyText(title, reply) {
+  const text = `${title} returned ${JSON.stringify(reply)}`;
+  return text.length <= longestText ? text : `${title} returned\n${JSON.stringify(reply, null, 2)}`;
+}
+
+// run sends an action, and returns the text of its result. After a reload, an action has its write, but no change.
+async function run(action) {
+  const send = (write) => {
+    action.write ??= write; // an equal change can have another request, such as one with a newer version
+    changed();
+    return post(action.write, action.idempotencyKey);
+  };
+  return action.change ? action.change.run(send, action.answer) : replyText(action.title, await send());
+}
 
 async function attempt(action) {
   const wasUnknown = action.phase === "unknown";
   action.phase = "running";
   forgetEnded();
   try {
-    action.text = await action.send();
+    action.text = await run(action);
     action.phase = "done";
   } catch (error) {
     // Only a refusal, which is stored under the key, also answers for the earlier attempts.
     const mayHaveRun = error.outcome === "unknown" || (wasUnknown && error instanceof QuernError && error.reason !== "REFUSED");
     action.text = errorText(error);
-    action.phase = mayHaveRun && !action.change.reads ? "unknown" : "failed";
-    // After a reload, an equal change can have another request, such as one with a newer version.
-    if (wasUnknown && error.reason === "ID_REUSED") Object.assign(action, alreadyReceived);
+    action.phase = mayHaveRun && !action.change?.reads ? "unknown" : "failed";
   }
   changed();
   events.dispatchEvent(new Event("end"));
+  document.querySelector(".said pre")?.scrollIntoView({ block: "nearest" });
   return action.phase === "done";
 }
 
 const tones = { running: "busy", unknown: "warn", done: "good", failed: "bad" };
 
-const toneOf = ({ phase, change, tone }) => tone ?? (phase === "done" && change.starts ? "dim" : tones[phase]);
+const toneOf = ({ phase, change }) => (phase === "done" && (!change || change.starts) ? "dim" : tones[phase]);
+
+// message renders a result. A long one gets a box, with which its notice leaves the view of the page free.
+function message(text) {
+  if (text.length <= longestText) return name(text);
+  const [first, ...rest] = text.split("\n");
+  return first.length <= longestText ? [name(first), lines(rest.join("\n"))] : lines(text);
+}
 
 function content(action) {
-  const { title, phase, text, send, change, resubmitted } = action;
+  const { title, phase, text, write, change, resubmitted } = action;
   const button = (label, onclick) => h("button", { type: "button", onclick }, label);
   if (phase === "running") return h("div", {}, name(title), " is running …");
-  if (phase === "failed") return h("div", {}, name(text));
-  if (phase === "done") {
-    const note = resubmitted && h("small", {}, "This was already done, so it was not sent again.");
-    return [h("div", {}, name(text), note), change.repeats && button("Do it again", () => act(change))];
+  if (phase === "unknown") {
+    const mayRetry = Boolean(change || write);
+    return [
+      h("div", {}, h("strong", {}, name(title), " may have been applied. "),
+        mayRetry ? "It is safe to try again: it is applied only once." : "It is safe to make the same change again.",
+        write?.request !== undefined && h("small", {}, "Request: ", shorten(JSON.stringify(write.request))),
+        text && h("small", {}, shorten(text))),
+      mayRetry && button("Try again", () => attempt(action)),
+      button("Dismiss", () => forget((other) => other === action)),
+    ];
   }
+  const hide = () => {
+    action.address = undefined; // its form must still find it
+    changed();
+  };
   return [
-    h("div", {}, h("strong", {}, name(title), " may have been applied. "),
-      send ? "It is safe to try again: it is applied only once." : "It is safe to enter the same change again: it is applied only once.",
-      text && h("small", {}, name(text))),
-    send && button("Try again", () => attempt(action)),
-    button("Dismiss", () => forget((other) => other === action)),
+    h("div", {}, message(text), resubmitted && h("small", {}, "This was already done, so it was not sent again.")),
+    phase === "done" && change?.repeats && button("Do it again", () => act(change)),
+    button("Dismiss", hide),
   ];
 }
 

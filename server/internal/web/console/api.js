@@ -70,8 +70,12 @@ export const grain = (kind, method, key, request = {}) =>
 // Writes go through the client, which retries them, and says whether a failed one may have been applied.
 const client = () => connect(undefined, { headers: loginOf(), parse: exact, timeout });
 
-// change calls an API method that writes. It needs no idempotency key if the method is safe to repeat.
-export const change = (method, request, idempotencyKey) => client().post(`./quern.v1.${method}`, { ...request, idempotencyKey });
+// A write is plain data, so that a tab can keep it. apiWrite is the call of an API method, such as CounterService/Add.
+export const apiWrite = (method, request) => ({ method, request });
 
-// invoke calls any method of a grain of a user-defined kind.
-export const invoke = (kind, method, key, request, idempotencyKey) => client().call(`/${kind}/${method}`, key, request, { idempotencyKey });
+// grainWrite is the call of any method of a grain of a user-defined kind.
+export const grainWrite = (kind, method, key, request) => ({ kind, method, key, request });
+
+// post sends a write, and returns its reply. It needs no idempotency key if the write is safe to repeat.
+export const post = ({ kind, method, key, request }, idempotencyKey) => (kind === undefined ?
+  client().post(`./quern.v1.${method}`, { ...request, idempotencyKey }) : client().call(`/${kind}/${method}`, key, request, { idempotencyKey }));

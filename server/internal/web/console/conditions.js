@@ -1,7 +1,7 @@
 // The conditions of a search by an index: in the address, in the form, and in a request.
 // The address writes a condition as `quern grain find --where` does, such as Due<2030-01-01.
 import { h } from "./dom.js";
-import { name } from "./format.js";
+import { name, timeOf } from "./format.js";
 
 // fieldsOf returns the fields of an index's values. Each has the ID by which a request names it, a title and a type.
 export function fieldsOf(index) {
@@ -21,14 +21,12 @@ export function conditionOf(text) {
 // fieldOf returns the field of a condition, or undefined if the index has no such field.
 export const fieldOf = ({ field }, fields) => (field === "" && fields.length === 1 ? fields[0] : fields.find(({ id }) => id === field));
 
-const typedTime = /^(\d{4}-\d\d-\d\d)[ T](\d\d:\d\d)(:\d\d)?(?: UTC| ([+-]\d\d:\d\d))?$/;
-
 // requested returns a condition as the node reads it. Text is quoted, so that its own quotes and brackets remain text.
 export function requested(condition, fields) {
   const type = fieldOf(condition, fields)?.type;
   let { value } = condition;
   if (type === "string") value = JSON.stringify(value);
-  if (type === "time") value = value.replace(typedTime, (_, day, clock, seconds = ":00", zone = "Z") => `${day}T${clock}${seconds}${zone}`);
+  if (type === "time") value = timeOf(value);
   return { ...condition, value };
 }
 

@@ -136,6 +136,11 @@ export function pretty(json) {
   }
 }
 
-// source renders the lines of a text, which are hidden until the user asks for them.
-export const source = (text, title = "JSON") => h("details", {}, h("summary", {}, title),
-  h("pre", { tabindex: 0 }, text.replaceAll("\t", "  ").split("\n").map((line) => [name(line), "\n"])));
+// lines renders a text in a box that scrolls.
+export const lines = (text) => h("pre", { tabindex: 0 }, text.replaceAll("\t", "  ").split("\n").map((line) => [name(line), "\n"]));
+
+// source is like lines, but hides the text until the user asks for it.
+export const source = (text, title = "JSON") => h("details", {}, h("summary", {}, title), lines(text));
+
+// whole is like shorten, but also offers all of a text that does not fit. The cause of an error is at its end.
+export const whole = (text) => [shorten(text), text.length > longest && source(text, "Whole text")];

@@ -26,11 +26,11 @@ export function took(seconds) {
 // lasted formats a longer duration, rounded to seconds.
 export function lasted(seconds) {
   const s = Math.round(seconds);
-  const pair = (n, large, small) => `${Math.floor(n / 60)} ${large}${n % 60 ? ` ${n % 60} ${small}` : ""}`;
+  const pair = (n, per, large, small) => `${Math.floor(n / per)} ${large}${n % per ? ` ${n % per} ${small}` : ""}`;
   if (s < 60) return `${s} s`;
-  if (s < 3600) return pair(s, "min", "s");
-  if (s < 48 * 3600) return pair(Math.floor(s / 60), "h", "min");
-  return `${Math.floor(s / 86400)} days`;
+  if (s < 3600) return pair(s, 60, "min", "s");
+  if (s < 48 * 3600) return pair(Math.floor(s / 60), 60, "h", "min");
+  return pair(Math.floor(s / 3600), 24, "days", "h");
 }
 
 // between formats the duration between two times in milliseconds.
@@ -39,8 +39,13 @@ export const between = (from, to) => (to > from ? took((to - from) / 1000) : "0 
 // seconds parses a duration from the node, such as "1.5s".
 export const seconds = (duration) => (duration ? parseFloat(duration) : undefined);
 
-// dateText is the one format of dates. The conditions of a search accept it too.
+// dateText is the one format of dates. Every field for a time accepts it; see timeOf.
 export const dateText = (ms) => new Date(Number(ms)).toISOString().replace("T", " ").replace(/\.\d+Z$/, " UTC");
+
+const typedTime = /^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d)(:\d\d(?:\.\d+)?)?)?(?: UTC| ([+-]\d\d:\d\d))?$/;
+
+// timeOf turns a time as the console shows it, or the beginning of one, into RFC 3339. It leaves any other text alone.
+export const timeOf = (text) => text.replace(typedTime, (_, day, clock = "00:00", seconds = ":00", zone = "Z") => `${day}T${clock}${seconds}${zone}`);
 
 // moment renders a date, with the user's local time as its tooltip.
 export const moment = (ms) => h("time", { title: new Date(Number(ms)).toString() }, dateText(ms));

@@ -180,7 +180,7 @@ function list(of, fields, hasHistory, show) {
     history.replaceState(null, "", changed(of, { columns: ids }));
     show();
   };
-  const headings = columns.chosen.map((column) => ({ title: column.title, number: rows.some((row) => isNumber(column.of(row))) }));
+  const headings = columns.chosen.map((column) => ({ title: column.title, content: name(column.title), number: rows.some((row) => isNumber(column.of(row))) }));
   const order = of.get("index") ? "A grain is listed and counted once for each value that it has in the index. " : "";
   const cells = (row) => [
     [oneLine(keyLink(kind, row.key), row.key), row.state === undefined && h("span", { class: "bad" }, " (no readable state)")],

@@ -1,11 +1,11 @@
 // The views for finding a key, showing its state and owner, and changing it.
 import { covers, may, mayOperate, scopes } from "./access.js";
-import { act, submit } from "./actions.js";
-import { call, change, exact, failed, grain, invoke, signedIn } from "./api.js";
+import { act, replyText, submit } from "./actions.js";
+import { apiWrite, call, exact, failed, grain, grainWrite, post, signedIn } from "./api.js";
 import { collections, entryPage, pageLink, readEntries } from "./collections.js";
 import { ask, h, noCard, numeric, submitted, table } from "./dom.js";
 import { cell, fieldList, parse, pretty, source } from "./fields.js";
-import { hashOf, keyLink, keyText, lasted, listHash, moment, name, plural, seconds, wordsOf } from "./format.js";
+import { count, hashOf, keyLink, keyText, lasted, listHash, moment, name, plural, seconds, wordsOf } from "./format.js";
 import { historyLink } from "./history.js";
 import * as jobs from "./jobs.js";
 import { causeOf, isInternal, kindLink, kindNamed, methodTitle, typeOf } from "./library.js";
@@ -83,12 +83,18 @@ async function isAbsent(kind, key) {
   }
 }
 
+// expiryOf returns when a key that has just been read expires, in milliseconds, or 0.
+function expiryOf({ counter, map, expiresAtMs = 0 }) {
+  const ttl = (counter ?? map)?.ttl;
+  return ttl ? Date.now() + 1000 * seconds(ttl) : Number(expiresAtMs);
+}
+
 // read returns the state, the owner and the messages of the key in an address. If the address names a collection, the
 // result also has that page of entries. subject is the run or the queue, if the key is one.
 async function read(id, of, view) {
   const { kind, key } = id;
   const [state, owner, mail] = await Promise.all([
-    call("KeyService/Get", { kind, keys: [key] }).then(({ keys }) => keys[0], failed),
+    call("KeyService/Get", { kind, keys: [key] }).then(({ keys }) => ({ ...keys[0], expires: expiryOf(keys[0]) }), failed),
     call("ClusterService/Where", { key }).catch(failed),
     builtIn.includes(kind) ? { messages: [] } : grain(kind, "$messages", key).then((messages) => ({ messages: messages ?? [] }), failed),
   ]);
@@ -105,6 +111,10 @@ async function read(id, of, view) {
 // draft is the version that the map entry had when the user started to edit it.
 let draft;
 export const forgetDraft = () => (draft = undefined);
+
+// typedCall is the call that the user has entered but not made. It outlasts a visit to a collection of its grain.
+let typedCall = {};
+export const forgetCall = () => (typedCall = {});
 
 const lists = { workflow: ["#/workflows", "Workflows"], queue: ["#/queues", "Queues"], grain: ["#/keys", "Keys"] };
 
@@ -126,11 +136,11 @@ export function key(of, declared, hasHistory, show) {
   const note = owner.node && [`Shard ${owner.shard}, on node `, name(owner.node), "."];
   const storedLink = h("p", { class: "links" }, pageLink(id, { stored: true }, "Stored data"));
   const error = state.error ?? subject?.error;
-  if (error) return [top({ note }), h("section", {}, unavailable(error)), !state.error && storedLink, pendingMessages(id, messages)];
+  if (error) return [top({ note }), h("section", {}, unavailable(error)), !state.error && storedLink, pendingMessages(id, of, messages)];
 
   const mayWrite = may("write", id.kind, id.key);
   const methods = own?.methods.filter(({ write }) => mayWrite || !write);
-  const messageCard = (some) => (mail.error ? h("section", {}, h("h2", {}, "Messages"), unavailable(mail.error)) : pendingMessages(id, some));
+  const messageCard = (some) => (mail.error ? h("section", {}, h("h2", {}, "Messages"), unavailable(mail.error)) : pendingMessages(id, of, some));
   if (view) {
     return [
       top({ status: view.status(subject), actions: mayWrite && view.actions(subject, mail.messages) }),
@@ -144,10 +154,11 @@ export function key(of, declared, hasHistory, show) {
     top({ note }),
     h("section", {}, cardTitle("State", hasHistory && id.kind !== "lock" && historyLink(id, "History")),
       h("p", { id: "absent", class: "notice warn" }, absent && ["Nothing is stored under this key. ",
-        state.counter ? "A counter that is 0 is not stored." : "Check its spelling: a key is stored after its first write."]),
+        state.counter ? "A counter that is 0 is not stored." : "It has had no write, has been deleted, or has expired. Check its spelling too."]),
+      expiry(state.expires),
       stateOf({ ...id, state, absent, mayWrite })),
     state.collections?.length > 0 ? collections(id, state.collections) : noCard(),
-    entries && entryPage(id, of, entries),
+    entries ? entryPage(id, of, entries) : noCard(),
     messageCard(messages),
     !builtIn.includes(id.kind) && callForm(id, methods),
   ];
@@ -162,32 +173,41 @@ function stateOf(of) {
   return grain ? [fieldList(parse(grain)), source(pretty(grain))] : h("p", {}, "The grain has no state.");
 }
 
-const expiry = (ttl) => ttl && h("p", {}, `Expires in ${lasted(seconds(ttl))}.`);
+// expiry shows a result of expiryOf.
+const expiry = (at) => h("p", { id: "expiry" }, at > 0 && ["Expires at ", moment(at), `, in ${lasted(Math.max(0, at - Date.now()) / 1000)}.`]);
 
-function counterState({ key, mayWrite }, { value, ttl }) {
-  const add = (delta) => submit({
-    title: `Adding ${delta}`, of: key, repeats: true,
-    run: (once) => change("CounterService/Add", { key, delta }, once).then(() => `Added ${delta}.`),
+const [lowest, highest] = [String(-(2n ** 63n)), String(2n ** 63n - 1n)];
+
+function counterState({ key, mayWrite }, { value }) {
+  const add = (data, form) => submit(form, {
+    title: `Adding ${data.get("delta")}`, of: key, repeats: true,
+    run: (send) => send(apiWrite("CounterService/Add", { key, delta: data.get("delta") })).then(() => `Added ${data.get("delta")}.`),
   });
+  // The method Set would remove the expiry. An addition that stops at the new value keeps it.
   const set = (to) => act({
     title: `Setting the value to ${to}`, of: key,
-    confirm: () => ask("Replace the value?", `The current value is ${value}. Any concurrent additions will be overwritten.`, "Replace"),
-    run: (once) => change("CounterService/Set", { key, value: to }, once).then(() => "The value was replaced."),
+    confirm: () => ask("Replace the value?", `The current value is ${value}. Any concurrent additions will be overwritten. An expiry stays.`, "Replace"),
+    run: async (send) => {
+      const bound = BigInt(to) > BigInt(value) ? { delta: highest, max: to } : { delta: lowest, min: to };
+      const reply = await send(apiWrite("CounterService/Add", { key, saturate: true, ...bound }));
+      if (BigInt(reply.value) !== BigInt(to)) throw new Error(`The counter has changed meanwhile, and is now ${reply.value}. Set it again.`);
+      return "The value was replaced.";
+    },
   });
   const number = (field, placeholder) => h("input", { name: field, inputmode: "numeric", pattern: "-?[0-9]+", required: true, autocomplete: "off", placeholder });
   return [
-    h("p", { class: "value" }, value), h("div", {}, expiry(ttl)),
-    mayWrite && h("form", { onsubmit: submitted((form) => add(form.get("delta"))) }, h("label", {}, "Add ", number("delta", "1 or -1")), h("button", {}, "Add")),
+    h("p", { class: "value" }, value),
+    mayWrite && h("form", { onsubmit: submitted(add) }, h("label", {}, "Add ", number("delta", "1 or -1")), h("button", {}, "Add")),
     mayWrite && h("form", { onsubmit: submitted((form) => set(form.get("value"))) }, h("label", {}, "Set to ", number("value")), h("button", {}, "Set")),
   ];
 }
 
-function mapState({ key, mayWrite }, { found, value, text, version, ttl }) {
+function mapState({ key, mayWrite }, { found, value, text, version }) {
   const save = (form, element) => {
     const typed = form.get("text");
     const request = { key, expectedVersion: draft ?? version, text: text?.includes("\r\n") ? typed.replace(/\r?\n/g, "\r\n") : typed };
-    return submit({ title: "Saving the entry", of: [key, typed], run: async (once) => {
-      const saved = await change("MapService/CompareAndSwap", request, once);
+    return submit(element, { title: "Saving the entry", of: [key, typed], run: async (send) => {
+      const saved = await send(apiWrite("MapService/CompareAndSwap", request));
       if (!saved.swapped) throw new Error("The entry changed after you started editing it. Copy your text and open the key again.");
       if (element.isConnected && element.elements.text.value === typed) {
         element.elements.text.defaultValue = typed;
@@ -202,10 +222,13 @@ function mapState({ key, mayWrite }, { found, value, text, version, ttl }) {
   const remove = () => act({
     title: "Deleting the entry", of: key,
     confirm: () => ask("Delete the entry?", "This cannot be undone.", "Delete"),
-    run: (once) => change("MapService/Delete", { key, ifVersion: version }, once).then(() => "The entry was deleted."),
+    run: async (send) => {
+      const reply = await send(apiWrite("MapService/Delete", { key, ifVersion: version }));
+      return reply.found ? "The entry was deleted." : "The entry had already gone.";
+    },
   });
   return [
-    found ? h("p", {}, `Version ${version}.`) : h("p", {}, "The entry does not exist."), h("div", {}, expiry(ttl)),
+    found ? h("p", {}, `Version ${version}.`) : h("p", {}, "The entry does not exist."),
     found && text === undefined ? h("p", {}, `${atob(value).length} bytes of binary data.`) :
       !mayWrite ? found && h("pre", { tabindex: 0 }, text.split("\n").map((line) => [name(line), "\n"])) :
       h("form", { oninput: () => (draft ??= version), onsubmit: submitted(save) },
@@ -226,7 +249,11 @@ function lockState({ key }, { held, permits, holds, waiters, holders, queue }) {
       confirm: () => ask("Force-release the lock?",
         "The holder is not notified and may still be working. Writes that it guards with its fencing token will be rejected. Make sure that it has stopped.",
         "Release", [{ label: "Reason (recorded in the log) ", maxlength: 200 }]),
-      run: (once, [reason]) => change("LockService/ForceRelease", { key, reason }, once).then(() => "The lock was released."),
+      run: async (send, [reason]) => {
+        const { released, holders: ended } = await send(apiWrite("LockService/ForceRelease", { key, reason }));
+        if (released === 0) throw new Error("The lock was already free, so nothing was released.");
+        return `The lock was released. It was held by ${ended[0].owner}${released > 1 ? ` and ${released - 1} more` : ""}.`;
+      },
     }) }, "Force release"),
   ];
 }
@@ -242,34 +269,43 @@ function requestOf(text) {
   }
 }
 
-function callMethod({ kind, key }, method, text, reads) {
+function callMethod({ kind, key }, method, text, reads, form) {
   const explanation = ["The method may destroy data or work of ", name(kind), " ", name(key), ". That cannot be undone."];
-  return (reads ? act : submit)({
-    title: method, of: [kind, key, pretty(text)], reads, repeats: !reads,
+  const change = {
+    title: method, of: [kind, key, parse(text)], reads, repeats: !reads,
     confirm: () => reads || !destructive.test(wordsOf(method)) || ask(["Call ", name(method), "?"], explanation, `Call ${method}`, [], "Back"),
-    run: async (once) => `${method} returned ${JSON.stringify(await invoke(kind, method, key, requestOf(text), once))}`,
-  });
+    run: (send) => {
+      const write = grainWrite(kind, method, key, requestOf(text));
+      forgetCall(); // a later visit must not offer a call that may have been made
+      return send(write).then((reply) => replyText(method, reply));
+    },
+  };
+  return reads ? act(change) : submit(form, change);
 }
 
 // callForm returns the form that calls a method. Choosing a method fills in a sample of its request.
 // methods is undefined if this node does not have the kind, and the user then types the method's name.
 function callForm({ kind, key }, methods) {
   if (methods?.every(({ internal }) => internal)) return noCard();
+  const grainID = JSON.stringify([kind, key]);
+  const typed = typedCall.grainID === grainID ? typedCall : {};
+  const keep = ({ currentTarget }) => (typedCall = { grainID, ...Object.fromEntries(new FormData(currentTarget)) });
   const named = (method) => methods?.find(({ name }) => name === method);
   const group = (label, write) => {
-    const options = methods.filter((method) => method.write === write && !method.internal && !isInternal(method.name)).map(({ name }) => h("option", {}, name));
+    const options = methods.filter((method) => method.write === write && !method.internal && !isInternal(method.name))
+      .map(({ name }) => h("option", { selected: name === typed.method }, name));
     return options.length > 0 && h("optgroup", { label }, options);
   };
   const fill = ({ target }) => (target.form.elements.request.value = pretty(named(target.value)?.sampleRequest ?? ""));
   return h("section", {}, h("h2", {}, "Call a method"),
-    h("form", { onsubmit: submitted((form) => {
-      const method = form.get("method").trim();
-      return callMethod({ kind, key }, method, form.get("request").trim(), named(method)?.write === false);
+    h("form", { oninput: keep, onsubmit: submitted((data, form) => {
+      const method = data.get("method").trim();
+      return callMethod({ kind, key }, method, data.get("request").trim(), named(method)?.write === false, form);
     }) },
       h("label", {}, "Method ", methods ?
         h("select", { name: "method", required: true, oninput: fill }, h("option", { value: "" }, "Choose …"), group("Reads", false), group("Writes", true)) :
-        h("input", { name: "method", required: true, autocapitalize: "off", spellcheck: "false" })),
-      h("label", {}, "Request (JSON)", h("textarea", { name: "request", rows: 3, autocapitalize: "off", spellcheck: "false" })),
+        h("input", { name: "method", value: typed.method, required: true, autocapitalize: "off", spellcheck: "false" })),
+      h("label", {}, "Request (JSON)", h("textarea", { name: "request", rows: 3, autocapitalize: "off", spellcheck: "false" }, typed.request)),
       h("button", { class: "strong" }, "Call")));
 }
 
@@ -284,13 +320,16 @@ const results = { Retry: "The message is being tried again. It stays here if it 
 
 // changeMessage retries or drops a message, and returns a description of the result.
 async function changeMessage(action, message) {
-  const { done, failures } = (await change(`MessageService/${action}`, { messages: [message] })).results;
+  const { done, failures } = (await post(apiWrite(`MessageService/${action}`, { messages: [message] }))).results;
   if (failures.length) throw new Error(failures[0].message);
   return done ? results[action] : "The message had already gone.";
 }
 
-function pendingMessages({ kind, key }, messages) {
+// pendingMessages lists the stuck messages first. Unless the address has all, it lists only the first messages.
+function pendingMessages({ kind, key }, of, messages) {
   if (messages.length === 0) return noCard();
+  const listed = messages.toSorted((a, b) => isStuck(b) - isStuck(a)).slice(0, of.has("all") ? Infinity : shown);
+  const total = messages.length + (messages.at(-1).omitted ?? 0);
   const button = (title, id, explanation) => h("button", { type: "button", "aria-label": `${title} ${id}`, onclick: () => act({
     title, of: [kind, key, id], starts: title === "Retry",
     confirm: () => !explanation || ask(`${title} the message?`, explanation, title),
@@ -304,7 +343,7 @@ function pendingMessages({ kind, key }, messages) {
   };
   return h("section", {}, h("h2", {}, "Messages"),
     table("messages", "Pending messages to and from this grain", ["Status", "Message", "Error or name", ...numeric("Actions")],
-      messages.slice(0, shown).map((message) => [
+      listed.map((message) => [
         [message.status, message.due_at && h("small", {}, "due ", moment(Date.parse(message.due_at)))],
         [
           name(methodTitle(message.method.slice(message.method.indexOf("/") + 1)) + backgroundNote(message)), " ",
@@ -312,5 +351,7 @@ function pendingMessages({ kind, key }, messages) {
         ],
         message.why ? name(causeOf(message.why)) : message.name && name(message.name),
         actions(message),
-      ])));
+      ])),
+    listed.length < total && h("p", {}, `Showing ${count(listed.length)} of ${plural(total, "message")}, the stuck ones first. `,
+      listed.length < messages.length && h("a", { href: hashOf("/key", { ...Object.fromEntries(of), all: true }) }, "Show more")));
 }

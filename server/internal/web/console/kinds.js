@@ -41,7 +41,7 @@ const columns = [
   ["Calls", (m) => Number(m.runs), (m) => count(m.runs)],
   ["Failed", (m) => Number(m.failed), (m) => tally(m.failed, m.failedRate, m.rate, "bad")],
   ["Refused", (m) => Number(m.refused), (m) => tally(m.refused, m.refusedRate, m.rate)],
-  ["Calls/s", (m) => m.rate, (m) => (m.rate > 0 ? rate(m.rate) : "–")],
+  ["Calls/s", (m) => m.currentRate, (m) => (m.rate > 0 ? rate(m.currentRate) : "–")],
   ["Handler p50", (m) => m.handler?.median ?? 0, (m) => took(m.handler?.median)],
   ["Handler p99", (m) => m.handler?.slowest ?? 0, (m) => took(m.handler?.slowest)],
   ["Reply p99", (m) => m.reply?.slowest ?? 0, (m) => took(m.reply?.slowest)],
@@ -104,13 +104,13 @@ export function kindsCard(methods, declared, nodes) {
   const used = builtInRates(nodes);
   if (all.length + used.length === 0) return noCard();
   const top = [...all].sort((a, b) => b.sum("failedRate") - a.sum("failedRate") || b.sum("rate") - a.sum("rate")).slice(0, shownInOverview);
-  const busiest = Math.max(...top.map(({ sum }) => sum("rate")), ...used.map(({ calls }) => calls));
-  const load = (calls) => busiest > 0 && [rate(calls), meter(calls / busiest)];
+  const busiest = Math.max(...top.map(({ sum }) => sum("currentRate")), ...used.map(({ calls }) => calls));
+  const load = (calls) => [rate(calls), meter(calls / busiest)];
   const more = all.length > 0 && h("a", { href: "#/kinds" }, all.length > top.length ? `All ${all.length} kinds` : "All methods");
   return h("section", {}, cardTitle("Kinds", more),
     table("kinds", all.length > 0 ? "The counts began when the nodes started, and include messages and tasks." : "", ["Kind", ...numeric("Calls/s", "Calls", "Failed")], [
       ...all.filter((kind) => top.includes(kind)).map(({ title, sum }) =>
-        [title, load(sum("rate")), amount(sum("runs")), tally(sum("failed"), sum("failedRate"), sum("rate"), "bad")]),
+        [title, load(sum("currentRate")), amount(sum("runs")), tally(sum("failed"), sum("failedRate"), sum("rate"), "bad")]),
       ...used.map(({ kind, calls }) => [[kindLink(declared, kind), tag("built in")], load(calls), false, false]),
     ]));
 }
@@ -161,7 +161,7 @@ export function kinds({ methods = [], indexes = [] }, declared, show) {
         totals.map((kind) => summary(kind, declared, sizes)))),
     all.length === 0 ? noCard() : h("section", {}, cardTitle("Methods", names.length > 1 && names.map(toggle)),
       rows.length === 0 ? h("p", { class: "dim" }, "This kind has had no calls.") :
-      table("methods", `Rates and times cover about the last minute.${chosen.column ? "" : " The most failing and then the slowest methods come first."}`,
+      table("methods", `Calls/s covers the last few seconds, and times cover about the last minute.${chosen.column ? "" : " The most failing and then the slowest methods come first."}`,
         columns.map((column, i) => sortable(column, i, show)),
         steady("methods", rows.slice(0, shown), ({ kind, method, source }) => `${kind}/${method}/${source}`, `${chosen.column}/${chosen.reversed}`)
           .map((m) => columns.map(([, , cell]) => cell(m)))),

@@ -1,6 +1,6 @@
 // Workflows and queues are ordinary kinds to the node. This module recognizes them, and translates their internal names.
 import { h } from "./dom.js";
-import { isRecord, shorten } from "./fields.js";
+import { isRecord } from "./fields.js";
 import { hashOf, name } from "./format.js";
 
 // typeOf returns "workflow", "queue" or "grain" for a declared kind. It tests methods that every reader may see.
@@ -48,7 +48,8 @@ export const methodTitle = (method, type) => (type === "queue" && method === "Wo
 export function translated(text, declared) {
   return text
     .replace(/\bworkflow_\w+/g, (method) => methodTitle(method))
-    .replace(/runs of (\S+)\/Work \(task\)/, (all, kind) => (typeOf(kindNamed(declared, kind)) === "queue" ? `attempts at the jobs of ${kind}` : all));
+    .replace(/runs of (\S+)\/Work \(task\)/, (all, kind) => (typeOf(kindNamed(declared, kind)) === "queue" ? `attempts at the jobs of ${kind}` : all))
+    .replace(/(\S+)\/Work\b/, (_, kind) => `${kind}/${methodTitle("Work", typeOf(kindNamed(declared, kind)))}`);
 }
 
 // unversioned returns a stored request or result without the version of its type, or undefined for an empty struct.
@@ -60,6 +61,6 @@ export function unversioned(stored) {
 // causeOf returns the error of a message or a task, without the prefixes that name its handler and the advice for programmers.
 export const causeOf = (error) => error.replace(/^(quern: )?(HANDLER_FAILED: [^\s/]+\/\S+: )?(quern: )?/, "").replace(/ \(not a refusal: [^()]*\)$/, "");
 
-// fault renders the error of a run, an operation or a job.
-export const fault = ({ Refusal, Reason, Message }, most) =>
-  shorten([Refusal ?? (Reason !== "HANDLER_FAILED" && Reason), Message && causeOf(Message)].filter(Boolean).join(": ") || "Failed", most);
+// faultText describes the error of a run, an operation or a job.
+export const faultText = ({ Refusal, Reason, Message }) =>
+  [Refusal ?? (Reason !== "HANDLER_FAILED" && Reason), Message && causeOf(Message)].filter(Boolean).join(": ") || "Failed";

@@ -24,6 +24,9 @@ import { workflows } from "./workflows.js";
 const kindsEvery = 4000;
 const headerEvery = 30000;
 
+// A report's verdicts are withdrawn this many milliseconds after it was requested. If a node hangs, a report takes 2 s.
+const verdictsLast = 8000;
+
 const [view, away, sign, user] = ["view", "away", "sign", "user"].map((id) => document.getElementById(id));
 
 // These views show stored data. All others show the activity report, which needs the right operate.
@@ -51,7 +54,7 @@ let rights; // as JSON
 
 // readKinds returns the result of the query for the kinds and the user. If the user's rights have changed, everything is read again.
 function readKinds() {
-  const listed = queries.polled("kinds", () => call("KindService/List", {}), show, { every: kindsEvery });
+  const listed = queries.polled("kinds", () => call("KindService/List", {}), show, { every: kindsEvery, awaitsRights: true });
   const caller = isDenied(listed.error) ? { enforced: true, rights: [] } : listed.value?.caller;
   access.setCaller(caller);
   const latest = caller && JSON.stringify(caller);
@@ -60,10 +63,17 @@ function readKinds() {
   return listed;
 }
 
+let withdrawal; // the timer that draws the page when the report is no longer current
+
 // readReport does not wait for the kinds, which a node in trouble may not list.
 function readReport(every) {
+  clearTimeout(withdrawal);
   if (!access.mayOperate()) return {};
-  return queries.polled("report", async () => ({ ...(await activity()), asked: Date.now() }), show, { every });
+  const result = queries.polled("report", async () => ({ asked: Date.now(), ...(await activity()) }), show, { every });
+  if (!result.value) return result;
+  const left = result.value.asked + verdictsLast - Date.now();
+  if (left > 0) withdrawal = setTimeout(show, left);
+  return { value: { ...result.value, isCurrent: left > 0 } };
 }
 
 let hasArrived = false; // the address has changed, and the view's start has not got the focus yet
@@ -113,8 +123,8 @@ function dataView(path, of, { value, error }, report) {
 function activityView(path, listed, { value, error }) {
   const declared = listed.value?.kinds;
   if (!access.mayOperate()) {
-    const note = ["The status of the nodes needs the right ", h("code", {}, "operate"), ". You can search for the keys that you may read."];
-    if (path === "/" && declared.length > 0) return [heading("Overview", { note }), directory(declared)];
+    const note = ["The status of the nodes needs the right ", h("code", {}, "operate"), ". You can ", h("a", { href: "#/keys" }, "browse the keys"), " that you may read."];
+    if (path === "/") return declared.length > 0 ? [heading("Overview", { note }), directory(declared)] : keys.search(new URLSearchParams(), keys.builtIn, [], show);
     return [
       h("section", {}, h("div", { class: "empty" },
         h("h1", {}, signedIn() ? "Access denied" : "Sign in to see this page"), h("p", {}, note), !signedIn() && signInButton())),
@@ -203,6 +213,8 @@ function forgetData() {
   queries.forget();
   search.forget();
   keys.forgetDraft();
+  keys.forgetCall();
+  document.getElementById("search").reset();
   view.replaceChildren();
 }
 

@@ -1,7 +1,7 @@
 // The view of the stuck messages, in which many messages can be retried or dropped at once.
-import { may } from "./access.js";
+import { may, mayReadAll, scopes } from "./access.js";
 import { act } from "./actions.js";
-import { call, change, isDenied } from "./api.js";
+import { apiWrite, call, isDenied, post } from "./api.js";
 import { ask, h, steady, submitted, table } from "./dom.js";
 import { cell, masked, parse } from "./fields.js";
 import { keyLink, moment, name, plural } from "./format.js";
@@ -39,12 +39,17 @@ async function list(filter, after, most, signal) {
   return { messages, next: after };
 }
 
+// ownFilters returns a filter for each part of the keys that the user may read, unless the user may read all keys.
+const ownFilters = (kinds) => (mayReadAll() ? [] :
+  kinds.flatMap(({ name: kind }) => scopes("read", kind).filter(({ all }) => all).map(({ key }) => (key ? { kind, prefix: key } : { kind }))));
+
 export function messages(query, kinds, show) {
   if (visit.address !== location.hash) visit = { address: location.hash, selected: new Set(), busy: "" };
   const { selected, busy } = visit;
-  const filter = filterOf(query);
+  const own = ownFilters(kinds);
+  const filter = { ...(!query.get("kind") && own[0]), ...filterOf(query) };
   // The rows must not move while the user selects them.
-  const { value: page, error } = polled(["messages", String(query)], (signal) => list(filter, query.get("after") ?? "", shown, signal),
+  const { value: page, error } = polled(["messages", filter, query.get("after")], (signal) => list(filter, query.get("after") ?? "", shown, signal),
     show, { every: selected.size > 0 ? Infinity : undefined });
   const found = steady("stuck", page?.messages ?? [], idOf);
   const changeable = found.filter(mayChange);
@@ -53,10 +58,11 @@ export function messages(query, kinds, show) {
     h("button", { type: "button", disabled: !enabled || busy !== "", onclick: () => repair(action, find, scope, show) }, title);
   const all = async () => (await list(filter, "", Infinity)).messages.filter(mayChange);
   const top = heading("Stuck messages", { note: "Messages that have failed at least three times, or whose sender has no handler for their refusal." });
-  if (page?.messages.length === 0 && query.size === 0) return [top, h("section", {}, empty("No messages are stuck", "This page keeps checking."))];
+  if (page?.messages.length === 0 && query.size === 0 && own.length === 0) return [top, h("section", {}, empty("No messages are stuck", "This page keeps checking."))];
   const summary = `${plural(found.length, "message")} on this page${changeable.length > 0 ? `, ${picked.length} selected` : ""}.`;
   return [top, h("section", {},
     filterForm(filter, kinds),
+    own.length > 1 && h("p", { class: "links" }, "Your rights cover:", own.map((one) => h("a", { href: link(one) }, name(`${one.kind} ${one.prefix ?? ""}*`)))),
     error ? unavailable(error) : h("p", { role: "status" }, busy || (!page ? "Searching …" : found.length ? summary : "No stuck messages match.")),
     isDenied(error) && h("p", {}, "If you may read only some keys, choose their kind, and enter their beginning."),
     changeable.length > 0 && h("p", { id: "repairs", class: "toggles" },
@@ -161,7 +167,7 @@ async function apply(action, messages, report) {
     const ready = refs.filter((ref) => !failed.has(grainOf(ref)));
     sum.failures.push(...refs.filter((ref) => failed.has(grainOf(ref))).map((ref) => ({ ref })));
     if (!ready.length) continue;
-    const { results } = await change(`MessageService/${action}`, { messages: ready }).catch((error) => {
+    const { results } = await post(apiWrite(`MessageService/${action}`, { messages: ready })).catch((error) => {
       error.message = `${summary()} ${error.message}`;
       throw error;
     });

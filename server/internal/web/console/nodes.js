@@ -1,6 +1,6 @@
 // The view of the nodes: which shards each one owns, and which shards are moving and why.
 import { act } from "./actions.js";
-import { change } from "./api.js";
+import { apiWrite, post } from "./api.js";
 import { ask, h, noCard, numeric, steady, table } from "./dom.js";
 import { oneLine } from "./fields.js";
 import { bytes, count, moment, name, plural, sentence, took } from "./format.js";
@@ -18,12 +18,13 @@ const field = (label, of, show, properties) => h("p", {}, h("label", {}, label, 
   show();
 } })));
 
-export function nodes({ status, nodes: activities, asked }, show) {
+export function nodes({ status, nodes: activities, asked, isCurrent }, show) {
   const many = status.nodes.length > shown;
   const listed = !many ? status.nodes :
     status.nodes.filter(({ node }) => node.includes(sought.node)).sort((a, b) => (a.state === "ready") - (b.state === "ready")).slice(0, shown);
   const ordered = steady("nodes", listed, ({ node }) => node);
   const isWhole = status.nodes.every(({ state }) => state !== "unreachable");
+  const hasConsul = !status.nodes.every(({ state, lacksConsul }) => lacksConsul || state === "unreachable");
   const doing = new Map(activities.map((activity) => [activity.node, activity]));
   const processors = processorUse(status.nodes, asked);
   const inFlight = activities.reduce((sum, { messages }) => sum + Number(messages), 0);
@@ -35,7 +36,7 @@ export function nodes({ status, nodes: activities, asked }, show) {
     h("section", {},
       many && field(`Showing ${listed.length} of ${plural(status.nodes.length, "node")}, starting with those that are not ready. Filter by name `, "node", show),
       table("nodes", "", ["Node", "State", ...numeric("Shards"), "Stopping", ...numeric("Actions")],
-        ordered.map((node) => [page(doing.get(node.node)), state(node), count(node.shards), verdict(node, isWhole), Boolean(status.cluster) && actions(node)]))),
+        ordered.map((node) => [page(doing.get(node.node)), state(node), count(node.shards), verdict(node, isWhole, isCurrent), Boolean(status.cluster) && actions(node, hasConsul)]))),
     h("section", {}, h("h2", {}, "Load"),
       table("load", "", ["Node", "Release", ...numeric("Operations/s", "p99", "CPU use", "Memory", "Free disk", "Grains in memory")],
         ordered.filter((node) => node.state !== "unreachable").map((node) => {
@@ -47,7 +48,7 @@ export function nodes({ status, nodes: activities, asked }, show) {
         }))),
     moves(status.nodes),
     status.cluster && arrivals(status, show),
-    status.cluster && owners(listed.map(({ node }) => doing.get(node))),
+    status.cluster && owners(listed, doing),
   ];
 }
 
@@ -62,8 +63,9 @@ const state = (node) => [
 ];
 
 // verdict shows whether a node may be stopped. It is no warning that a healthy cluster needs its ready nodes.
-function verdict({ state, stop }, isWhole) {
+function verdict({ state, stop }, isWhole, isCurrent) {
   if (!stop || state === "unreachable") return false;
+  if (!isCurrent) return [badge("dim", "Unknown"), h("small", {}, "Do not stop a node until this page is up to date.")];
   const tone = stop.safe ? "good" : stop.temporary ? "warn" : state !== "draining" && isWhole ? "dim" : "bad";
   return [badge(tone, stop.safe ? "Can be stopped" : stop.temporary ? "Do not stop yet" : "Do not stop"), h("small", {}, name(sentence(stop.reason)))];
 }
@@ -97,13 +99,14 @@ const orders = {
 
 const ordersIn = { ready: ["Drain", "Cordon"], cordoned: ["Drain", "Uncordon"], draining: ["End the drain"] };
 
-const actions = ({ node, state }) => ordersIn[state]?.map((order) => {
+// actions returns the buttons for the orders, which Consul stores.
+const actions = ({ node, state }, hasConsul) => ordersIn[state]?.map((order) => {
   const [wanted, explanation, done] = orders[order];
   const title = `${order} ${state === "draining" ? "of " : ""}${node}`;
-  return h("button", { type: "button", "aria-label": title, onclick: () => act({
+  return h("button", { type: "button", "aria-label": title, disabled: !hasConsul, onclick: () => act({
     title, starts: wanted === "draining",
     confirm: () => ask([name(title), "?"], explanation, order),
-    run: () => change("ClusterService/SetNodeState", { node, state: wanted }).then(() => done),
+    run: () => post(apiWrite("ClusterService/SetNodeState", { node, state: wanted })).then(() => done),
   }) }, order);
 });
 
@@ -134,5 +137,7 @@ function arrivals({ nodes, shardsTotal }, show) {
         [moment(atMs), one ? `shard ${sought.shard}` : plural(shards.length, "shard"), name(to), h("span", {}, causes[why] ? [name(from || "another node"), causes[why]] : "no owner when this node started")])));
 }
 
-const owners = (activities) => h("section", {}, h("h2", {}, "Shard owners"),
-  h("dl", { class: "fields" }, activities.map(({ node, shards }) => [h("dt", {}, name(node)), h("dd", {}, shards.replaceAll(" ", ", ").replaceAll("-", "–") || "none")])));
+// owners omits the shards of a node that serves none, although it may still hold their locks.
+const owners = (nodes, doing) => h("section", {}, h("h2", {}, "Shard owners"),
+  h("dl", { class: "fields" }, nodes.map(({ node, shards }) =>
+    [h("dt", {}, name(node)), h("dd", {}, (shards > 0 && doing.get(node).shards.replaceAll(" ", ", ").replaceAll("-", "–")) || "none")])));

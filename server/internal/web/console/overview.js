@@ -12,11 +12,11 @@ import { workflowsCard } from "./workflows.js";
 const total = (nodes, field) => nodes.reduce((sum, node) => sum + Number(node[field]), 0);
 
 // overview returns the view. declared is undefined until the node has listed its kinds.
-export function overview({ findings, status, nodes, methods = [], hot, written, waits, troubles, troubledGrains, points }, declared, show) {
+export function overview({ findings, status, nodes, methods = [], hot, written, waits, troubles, troubledGrains, points, isCurrent }, declared, show) {
   const kinds = declared ?? [];
   const hadCalls = total(nodes, "operations") > 0 || points.some((point) => Number(point.operations) + failuresOf(point) > 0);
   return [
-    heading("Overview", { status: h("div", { role: "status" }, health(findings, status)), note: [summary(status), " ", backups(status.nodes)] }),
+    heading("Overview", { status: h("div", { role: "status" }, isCurrent ? health(findings, status) : badge("dim", "Status unknown")), note: [summary(status), " ", backups(status.nodes)] }),
     findings.length === 0 ? noCard() : h("ul", { class: "findings" }, findings.map((one) => finding(one, kinds, Boolean(status.cluster)))),
     hadCalls ? charts(points, nodes) : declared?.length === 0 && findings.length === 0 ? firstSteps() : noCard(),
     h("div", { class: "halves" }, kindsCard(methods, kinds, nodes), h("div", { class: "stack" }, workflowsCard(kinds, show), queuesCard(kinds, show))),
@@ -28,8 +28,10 @@ export function overview({ findings, status, nodes, methods = [], hot, written, 
 }
 
 function health(findings, { nodes }) {
-  const draining = nodes.filter(({ state }) => state === "draining").length;
-  if (!findings.length) return draining ? badge("warn", `Serving, with ${plural(draining, "node")} out of service`) : badge("good", "All is well");
+  const inState = (wanted) => nodes.filter(({ state }) => state === wanted).length;
+  if (!findings.length && inState("draining")) return badge("warn", `Serving, with ${plural(inState("draining"), "node")} out of service`);
+  if (!findings.length && inState("cordoned")) return badge("warn", `Serving, with ${plural(inState("cordoned"), "node")} cordoned`);
+  if (!findings.length) return badge("good", "All is well");
   const urgent = findings.filter((finding) => finding.urgent).length;
   return urgent ? badge("bad", plural(urgent, "urgent problem")) : badge("warn", `Serving, with ${plural(findings.length, "warning")}`);
 }
@@ -97,12 +99,14 @@ function charts(points, nodes) {
 // chosen holds the user's filters for the hot keys.
 const chosen = { writes: false, kind: "" };
 
+const leastShare = 0.01; // of all operations, for a key to count as hot
+
 const share = (part) => [`${Math.round(100 * part)}%`, meter(part)];
 
 function hotKeys(listed, kinds, nodes, show) {
-  const hot = listed.filter(({ kind, operations }) => operations >= 1 && (!chosen.kind || kind === chosen.kind));
-  if (!hot.length && !chosen.writes && !chosen.kind) return noCard(); // a filter stays within reach
   const all = total(nodes, "operations");
+  const hot = listed.filter(({ kind, operations }) => operations >= Math.max(1, leastShare * all) && (!chosen.kind || kind === chosen.kind));
+  if (!hot.length && !chosen.writes && !chosen.kind) return noCard(); // a filter stays within reach
   const toggle = (title, field, on, off) => h("button", { type: "button", "aria-pressed": String(chosen[field] === on), onclick: () => {
     chosen[field] = chosen[field] === on ? off : on;
     show();

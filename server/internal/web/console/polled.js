@@ -14,20 +14,22 @@ const entries = new Map();
 
 // polled returns the latest value or error of the query with the given ID; both are undefined at first. An outage keeps
 // the value. read gets an AbortSignal and a function that shows a part of the first value, and show is called after each result.
-// The option every replaces the pause between two reads, and timeout limits one read. A denied query is not repeated.
-export function polled(id, read, show, { every, timeout = 60000 } = {}) {
+// The option every replaces the pause between two reads, and timeout limits one read. A denied query is not repeated,
+// unless it has the option awaitsRights, and the node knows the user.
+export function polled(id, read, show, { every, timeout = 60000, awaitsRights } = {}) {
   const key = JSON.stringify(id);
   if (!entries.has(key)) entries.set(key, { result: {}, ended: -Infinity, took: 0 });
-  const entry = Object.assign(entries.get(key), { read, show, every, timeout, wanted: true });
+  const entry = Object.assign(entries.get(key), { read, show, every, timeout, awaitsRights, wanted: true });
   if (isDue(entry)) update(entry);
   return entry.result;
 }
 
-function isDue({ running, result, outage, ended, took, every }) {
+function isDue({ running, result, outage, ended, took, every, awaitsRights }) {
   if (running || ended === -Infinity) return !running;
   const pause = Math.max(shortestPause, pauseFactor * took);
   const wait = outage ? Math.min(every ?? pause, pause, longestRetryPause) : every ?? pause;
-  return !isDenied(result.error) && performance.now() >= ended + wait;
+  const isFinal = isDenied(result.error) && !(awaitsRights && result.error.status === 403);
+  return !isFinal && performance.now() >= ended + wait;
 }
 
 async function update(entry) {

@@ -1,10 +1,10 @@
 // The view of one run of a workflow.
 import { act } from "./actions.js";
-import { exact, grain, invoke } from "./api.js";
+import { exact, grain, grainWrite } from "./api.js";
 import { ask, h, noCard } from "./dom.js";
 import { fieldList, isScalar, source, wholeCell } from "./fields.js";
 import { count, keyLink, moment, name } from "./format.js";
-import { fault, unversioned } from "./library.js";
+import { faultText, unversioned } from "./library.js";
 import { empty, facts } from "./parts.js";
 import { isLost, pathText, timeline } from "./timeline.js";
 import { duration, hasEnded, phaseOf } from "./workflows.js";
@@ -32,20 +32,35 @@ function failedLast(records) {
   return records.filter(isRepeatable).some((one) => !isFollowed(one));
 }
 
+// whyNoRetry returns why a failed run cannot be retried, or false if it can.
+function whyNoRetry({ cancel, parent, records }) {
+  if (cancel) return "It was canceled.";
+  if (parent) return "The run or the queue that started it has its result. Retry that run, or its dead job.";
+  return !failedLast(records) && "A retry repeats the operations that failed last. This run has none, or has done more since.";
+}
+
+// resultOf describes the phase that a method has left a run in. The run may have ended since the page was drawn.
+function resultOf(method, phase) {
+  if (method === "Retry") return phase === "running" ? "The run was retried." : `The run was retried. Its phase is now “${phase}”.`;
+  if (phase === "stopped") return "The run has stopped.";
+  if (hasEnded({ phase })) throw new Error(`The run was not ${method === "Cancel" ? "canceled" : "aborted"}, because it has already ${phase}.`);
+  return "The run was told to stop. It first waits for the operations that have begun, and runs its undo functions.";
+}
+
 // actions returns the buttons that apply to the run's phase.
 export function actions(run, messages) {
-  const button = (method, applies, explanation, done) => h("button", { type: "button", hidden: !applies, onclick: () => act({
-    title: method, of: [run.kind, run.key], starts: method === "Retry",
+  const button = (method, applies, explanation) => h("button", { type: "button", hidden: !applies, onclick: () => act({
+    title: method, of: [run.kind, run.key], starts: method !== "Abort",
     confirm: () => ask([`${method} the run `, name(run.key), "?"], explanation, `${method} the run`, method === "Retry" ? [] : [{ label: "Reason ", maxlength: 200 }], "Back"),
-    run: (once, [reason]) => invoke(run.kind, method, run.key, reason, once).then(() => done),
+    run: async (send, [reason]) => resultOf(method, await send(grainWrite(run.kind, method, run.key, reason))),
   }) }, method);
   const unfinished = phaseOf(run) && !hasEnded(run);
   const isFailing = unfinished && (messages?.some(({ task, why }) => task && why) || run.records.some((record) => isLost(record, messages)));
-  const mayRetry = isFailing || run.phase === "blocked" || (run.phase === "failed" && !run.cancel && !run.parent && failedLast(run.records));
+  const mayRetry = isFailing || run.phase === "blocked" || (run.phase === "failed" && !whyNoRetry(run));
   return [
-    button("Retry", mayRetry, "The run repeats the operations that failed last, and continues from there.", "The run was retried."),
-    button("Cancel", unfinished && !run.cancel, "The run stops waiting, and runs its undo functions. A step or a job that has begun may have to finish first, even if it keeps failing.", "The run was canceled."),
-    button("Abort", unfinished, "The run ends at once, and none of its undo functions runs. This cannot be undone.", "The run was aborted."),
+    button("Retry", mayRetry, "The run repeats the operations that failed last, and continues from there."),
+    button("Cancel", unfinished && !run.cancel, "The run stops waiting, and runs its undo functions. A step or a job that has begun may have to finish first, even if it keeps failing."),
+    button("Abort", unfinished, "The run ends at once, and none of its undo functions runs. This cannot be undone."),
   ];
 }
 
@@ -80,8 +95,9 @@ export function cards(run, { of, messages }) {
         ["Started by", run.parent && grainLink(run.parent)],
         ["Queue", run.queued && grainLink(run.queued)]),
       run.problem && notice("warn", "Why it is blocked", problem(run.problem)),
-      run.fault && notice(run.phase === "stopped" ? "dim" : "bad", "Why it has ended", fault(run.fault, Infinity)),
-      run.cancel && run.cancel.Message !== run.fault?.Message && notice("dim", "Why it was canceled", fault(run.cancel, Infinity))),
+      run.fault && notice(run.phase === "stopped" ? "dim" : "bad", "Why it has ended", name(faultText(run.fault))),
+      run.phase === "failed" && whyNoRetry(run) && notice("dim", "Why it cannot be retried", whyNoRetry(run)),
+      run.cancel && run.cancel.Message !== run.fault?.Message && notice("dim", "Why it was canceled", name(faultText(run.cancel)))),
     timeline(run, messages, Number(of.get("before"))),
     h("div", { id: "values", class: "cards" }, valueCard("Request", run.request),
       run.phase === "succeeded" ? valueCard("Result", run.result) : valueCard(ended ? "Last progress" : "Progress", run.progress)),

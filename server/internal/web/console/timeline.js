@@ -1,8 +1,8 @@
 // The timeline of a run: a bar on a time axis for each operation.
 import { h, noCard, table } from "./dom.js";
-import { isEmpty, shorten, wholeCell } from "./fields.js";
+import { isEmpty, whole, wholeCell } from "./fields.js";
 import { between, dateText, hashOf, keyLink, moment, name, plural } from "./format.js";
-import { causeOf, fault, unversioned } from "./library.js";
+import { causeOf, faultText, unversioned } from "./library.js";
 import { cardTitle } from "./parts.js";
 import { hasEnded } from "./workflows.js";
 
@@ -82,14 +82,14 @@ export function isLost({ Name, Type, Ended, Due }, messages) {
 function outcome(operation, run, messages) {
   const { Name, Type, Ended, Due, Result, Fault } = operation;
   if (Fault?.Refusal === "TIMED_OUT" && Type === "signal") return h("span", { class: "bad" }, "Timed out");
-  if (Fault) return h("span", { class: "bad" }, fault({ ...Fault, Message: Fault.Message?.replace(Name, () => pathText(Name)) }));
+  if (Fault) return h("span", { class: "bad" }, whole(faultText({ ...Fault, Message: Fault.Message?.replace(Name, () => pathText(Name)) })));
   if (Ended) return isEmpty(unversioned(Result) ?? null) ? h("span", { class: "dim" }, "Done") : wholeCell(unversioned(Result));
   if (hasEnded(run)) return isWait(operation) ? "Aborted" : "Unknown, because the run was aborted";
   if (isLost(operation, messages)) return [h("span", { class: "warn" }, "Pending, without a task or a timer"), h("small", {}, "If that lasts, retry the run.")];
   const { task, why } = messages?.find(({ request }) => request?.Path === Name) ?? {};
   return [
     why ? h("span", { class: "warn" }, `Retrying, ${plural(task?.attempt ?? 1, "attempt")} so far`) : h("span", { class: "busy" }, awaited[Type]),
-    why && h("small", {}, shorten(causeOf(why))),
+    why && h("small", {}, whole(causeOf(why))),
     Due && h("small", {}, "until ", moment(Date.parse(Due))),
   ];
 }

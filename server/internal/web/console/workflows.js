@@ -3,7 +3,7 @@ import { call, exact, failed, grain, isDenied } from "./api.js";
 import { h, noCard, table } from "./dom.js";
 import { cell, masked, parse, shorten } from "./fields.js";
 import { between, count, hashOf, keyLink, moment, name, plural } from "./format.js";
-import { causeOf, fault, namesOfType, unversioned } from "./library.js";
+import { causeOf, faultText, namesOfType, unversioned } from "./library.js";
 import { badge, cardTitle, empty, heading, noKinds, pager, prefixForm, unavailable } from "./parts.js";
 import { polled } from "./polled.js";
 import { statesByKey } from "./search.js";
@@ -97,7 +97,7 @@ async function readPage({ kind, phase, prefix, after }, signal) {
 
 function result(run) {
   if (run.problem) return h("span", { class: "short warn" }, shorten(run.problem.split("\n")[0]));
-  if (run.fault) return h("span", { class: `short ${tones[run.phase]}` }, fault(run.fault));
+  if (run.fault) return h("span", { class: `short ${tones[run.phase]}` }, shorten(faultText(run.fault)));
   if (run.failing) {
     const { task, why } = run.failing;
     return h("span", { class: "short warn" }, `Retrying, ${plural(task.attempt ?? 1, "attempt")} so far: `, shorten(causeOf(why)));
