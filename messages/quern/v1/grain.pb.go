@@ -1461,7 +1461,10 @@ type CallInfo struct {
 	Permit []byte `protobuf:"bytes,10,opt,name=permit,proto3" json:"permit,omitempty"`
 	// A random number that a route's write without an idempotency key shares with its retries. A slow handler
 	// derives its ID from it.
-	CallId        uint64 `protobuf:"varint,12,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
+	CallId uint64 `protobuf:"varint,12,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
+	// Set if the calling grain will not repeat the write in a later run, so that a repeatable method need not
+	// store its result.
+	Afresh        bool `protobuf:"varint,13,opt,name=afresh,proto3" json:"afresh,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1578,6 +1581,13 @@ func (x *CallInfo) GetCallId() uint64 {
 		return x.CallId
 	}
 	return 0
+}
+
+func (x *CallInfo) GetAfresh() bool {
+	if x != nil {
+		return x.Afresh
+	}
+	return false
 }
 
 // StreamBatch is a set of independent operations, which may belong to any shards. It must not
@@ -2545,7 +2555,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	" \x01(\tR\akeptFor\x12\x12\n" +
 	"\x04info\x18\v \x01(\fR\x04info\x12#\n" +
 	"\rsettled_ahead\x18\x0e \x01(\fR\fsettledAhead\x12.\n" +
-	"\x13waits_settled_ahead\x18\x0f \x01(\fR\x11waitsSettledAheadJ\x04\b\f\x10\rJ\x04\b\r\x10\x0e\"\x90\x03\n" +
+	"\x13waits_settled_ahead\x18\x0f \x01(\fR\x11waitsSettledAheadJ\x04\b\f\x10\rJ\x04\b\r\x10\x0e\"\xa8\x03\n" +
 	"\bCallInfo\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
@@ -2561,7 +2571,8 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\funprivileged\x18\b \x01(\bR\funprivileged\x12\x16\n" +
 	"\x06permit\x18\n" +
 	" \x01(\fR\x06permit\x12\x17\n" +
-	"\acall_id\x18\f \x01(\x04R\x06callId\x1a7\n" +
+	"\acall_id\x18\f \x01(\x04R\x06callId\x12\x16\n" +
+	"\x06afresh\x18\r \x01(\bR\x06afresh\x1a7\n" +
 	"\tMetaEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbf\x02\n" +

@@ -340,9 +340,13 @@ type SentMessage struct {
 	// The cancellation also removes the waiting messages, and erases the stored results.
 	Purge bool `protobuf:"varint,14,opt,name=purge,proto3" json:"purge,omitempty"`
 	// If present, even if empty, it takes the place of Effects.info.
-	Info          []byte `protobuf:"bytes,15,opt,name=info,proto3,oneof" json:"info,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Info []byte `protobuf:"bytes,15,opt,name=info,proto3,oneof" json:"info,omitempty"`
+	// As in TaskRecord.
+	IdleTimeout         bool `protobuf:"varint,16,opt,name=idle_timeout,json=idleTimeout,proto3" json:"idle_timeout,omitempty"`
+	AtMostOnce          bool `protobuf:"varint,17,opt,name=at_most_once,json=atMostOnce,proto3" json:"at_most_once,omitempty"`
+	ReportsCancellation bool `protobuf:"varint,18,opt,name=reports_cancellation,json=reportsCancellation,proto3" json:"reports_cancellation,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *SentMessage) Reset() {
@@ -478,6 +482,27 @@ func (x *SentMessage) GetInfo() []byte {
 		return x.Info
 	}
 	return nil
+}
+
+func (x *SentMessage) GetIdleTimeout() bool {
+	if x != nil {
+		return x.IdleTimeout
+	}
+	return false
+}
+
+func (x *SentMessage) GetAtMostOnce() bool {
+	if x != nil {
+		return x.AtMostOnce
+	}
+	return false
+}
+
+func (x *SentMessage) GetReportsCancellation() bool {
+	if x != nil {
+		return x.ReportsCancellation
+	}
+	return false
 }
 
 // CollectionChanges holds the changes that a turn has made to tables and feeds.
@@ -900,7 +925,7 @@ const file_quern_store_v1_holds_proto_rawDesc = "" +
 	"\aListing\x12\x18\n" +
 	"\aentries\x18\x01 \x01(\fR\aentries\x12\x14\n" +
 	"\x05empty\x18\x02 \x01(\bR\x05empty\x12\x18\n" +
-	"\atracked\x18\x03 \x01(\bR\atracked\"\xa3\x03\n" +
+	"\atracked\x18\x03 \x01(\bR\atracked\"\x9b\x04\n" +
 	"\vSentMessage\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
@@ -918,7 +943,11 @@ const file_quern_store_v1_holds_proto_rawDesc = "" +
 	"\bschedule\x18\f \x01(\tR\bschedule\x12\x14\n" +
 	"\x05start\x18\r \x01(\rR\x05start\x12\x14\n" +
 	"\x05purge\x18\x0e \x01(\bR\x05purge\x12\x17\n" +
-	"\x04info\x18\x0f \x01(\fH\x00R\x04info\x88\x01\x01B\a\n" +
+	"\x04info\x18\x0f \x01(\fH\x00R\x04info\x88\x01\x01\x12!\n" +
+	"\fidle_timeout\x18\x10 \x01(\bR\vidleTimeout\x12 \n" +
+	"\fat_most_once\x18\x11 \x01(\bR\n" +
+	"atMostOnce\x121\n" +
+	"\x14reports_cancellation\x18\x12 \x01(\bR\x13reportsCancellationB\a\n" +
 	"\x05_info\"\xa3\x01\n" +
 	"\x11CollectionChanges\x12:\n" +
 	"\achanges\x18\x01 \x03(\v2 .quern.store.v1.CollectionChangeR\achanges\x12\x10\n" +

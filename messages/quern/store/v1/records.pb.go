@@ -1267,7 +1267,22 @@ type TaskRecord struct {
 	RefusedWrite string `protobuf:"bytes,15,opt,name=refused_write,json=refusedWrite,proto3" json:"refused_write,omitempty"`
 	// The grain has expired since it started the task. If the result finds no grain, the grain expires
 	// again after that turn. Release 0.10.0 ignores this field.
-	AfterExpiry   bool `protobuf:"varint,16,opt,name=after_expiry,json=afterExpiry,proto3" json:"after_expiry,omitempty"`
+	AfterExpiry bool `protobuf:"varint,16,opt,name=after_expiry,json=afterExpiry,proto3" json:"after_expiry,omitempty"`
+	// The time limit counts from the attempt's last write, and doubles after each timeout. Release
+	// 0.10.0 ignores this field, and counts from the attempt's start.
+	IdleTimeout bool `protobuf:"varint,17,opt,name=idle_timeout,json=idleTimeout,proto3" json:"idle_timeout,omitempty"`
+	// Only an upgraded store has the remaining fields.
+	//
+	// If the task must run at most once, this is a number that its shard drew when the task was started.
+	// It tells whether the task is older than a restore. Otherwise it is 0.
+	AtMostOnce uint64 `protobuf:"varint,18,opt,name=at_most_once,json=atMostOnce,proto3" json:"at_most_once,omitempty"`
+	// The task must run at most once, and an attempt may have called its function.
+	Tried bool `protobuf:"varint,19,opt,name=tried,proto3" json:"tried,omitempty"`
+	// The grain gets a result even if it cancels the task.
+	ReportsCancellation bool `protobuf:"varint,20,opt,name=reports_cancellation,json=reportsCancellation,proto3" json:"reports_cancellation,omitempty"`
+	// Such a task has been canceled. It stays until its attempt has returned, and its result has this
+	// field too.
+	Canceled      bool `protobuf:"varint,21,opt,name=canceled,proto3" json:"canceled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1403,6 +1418,41 @@ func (x *TaskRecord) GetRefusedWrite() string {
 func (x *TaskRecord) GetAfterExpiry() bool {
 	if x != nil {
 		return x.AfterExpiry
+	}
+	return false
+}
+
+func (x *TaskRecord) GetIdleTimeout() bool {
+	if x != nil {
+		return x.IdleTimeout
+	}
+	return false
+}
+
+func (x *TaskRecord) GetAtMostOnce() uint64 {
+	if x != nil {
+		return x.AtMostOnce
+	}
+	return 0
+}
+
+func (x *TaskRecord) GetTried() bool {
+	if x != nil {
+		return x.Tried
+	}
+	return false
+}
+
+func (x *TaskRecord) GetReportsCancellation() bool {
+	if x != nil {
+		return x.ReportsCancellation
+	}
+	return false
+}
+
+func (x *TaskRecord) GetCanceled() bool {
+	if x != nil {
+		return x.Canceled
 	}
 	return false
 }
@@ -1567,7 +1617,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x04task\x18\x11 \x01(\v2\x1a.quern.store.v1.TaskRecordR\x04task\x124\n" +
 	"\x06repeat\x18\x12 \x01(\v2\x1c.quern.store.v1.RepeatRecordR\x06repeat\x12\x12\n" +
 	"\x04info\x18\x13 \x01(\fR\x04info\x12\x19\n" +
-	"\bstore_id\x18\x14 \x01(\fR\astoreId\"\xd6\x03\n" +
+	"\bstore_id\x18\x14 \x01(\fR\astoreId\"\x80\x05\n" +
 	"\n" +
 	"TaskRecord\x12\x1d\n" +
 	"\n" +
@@ -1586,7 +1636,13 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\rlast_retry_ms\x18\f \x01(\rR\vlastRetryMs\x12\x18\n" +
 	"\aexcused\x18\x0e \x01(\bR\aexcused\x12#\n" +
 	"\rrefused_write\x18\x0f \x01(\tR\frefusedWrite\x12!\n" +
-	"\fafter_expiry\x18\x10 \x01(\bR\vafterExpiry\"D\n" +
+	"\fafter_expiry\x18\x10 \x01(\bR\vafterExpiry\x12!\n" +
+	"\fidle_timeout\x18\x11 \x01(\bR\vidleTimeout\x12 \n" +
+	"\fat_most_once\x18\x12 \x01(\x04R\n" +
+	"atMostOnce\x12\x14\n" +
+	"\x05tried\x18\x13 \x01(\bR\x05tried\x121\n" +
+	"\x14reports_cancellation\x18\x14 \x01(\bR\x13reportsCancellation\x12\x1a\n" +
+	"\bcanceled\x18\x15 \x01(\bR\bcanceled\"D\n" +
 	"\fRepeatRecord\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x18\n" +
 	"\astarted\x18\x02 \x01(\bR\astartedB;Z9github.com/quern-io/quern/messages/quern/store/v1;storev1b\x06proto3"
