@@ -345,7 +345,10 @@ func (ts *tasks) sweep() {
 }
 
 func (ts *tasks) checkDeadline(a *taskAttempt, now int64) {
-	remaining := a.context.Until - time.Since(clockOrigin)
+	if at := a.wroteAt.Load(); at != 0 && !a.context.Expired() {
+		a.deadline = max(a.deadline, at+a.timeout.Milliseconds())
+	}
+	remaining := a.context.Remaining()
 	if now >= a.deadline && remaining > clockTolerance && ts.shard.clock.simulated == nil {
 		a.deadline = now + remaining.Milliseconds() // the shard's clock has jumped forward
 	}

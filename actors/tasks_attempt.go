@@ -31,6 +31,7 @@ type taskAttempt struct {
 	slotQueue  *taskpool.SlotQueue // the slot queue for which the slot was taken
 	slot       taskpool.Slot
 	trace      *crashes.Trace // usually nil
+	wroteAt    atomic.Int64   // when a write last restarted the timeout, by the shard's clock, or 0
 	// result belongs to the attempt's goroutine.
 	result struct {
 		reply    []byte
@@ -177,6 +178,9 @@ func (ts *tasks) claim(a *taskAttempt, g *grain, msg *message) {
 	run.NewWork = msg.newWork
 	run.Log = s.rt.log
 	run.Invoker = s.rt.cfg.Invoker
+	if msg.GetTask().GetIdleTimeout() {
+		a.context.Idle, run.Progress = a.timeout, a
+	}
 	a.intents.init(s, a.kindIndex, run.Key, run.Attempt == 1)
 	a.intents.attempt = a
 	run.Intents = &a.intents
@@ -236,12 +240,21 @@ func (a *taskAttempt) runTask() {
 	a.result.returned = true
 }
 
-func (a *taskAttempt) overran() bool {
-	return a.context.Expired() || time.Since(clockOrigin) >= a.context.Until
+// NoteProgress implements kind.Progress.
+func (a *taskAttempt) NoteProgress() {
+	if a.context.Extend() {
+		a.wroteAt.Store(a.activation.owner.clock.seen())
+	}
 }
 
+func (a *taskAttempt) overran() bool { return a.context.Expired() || a.context.Remaining() <= 0 }
+
 func (a *taskAttempt) timedOut(detail string) *failure.Error {
-	return failure.New(failure.DeadlineExceeded, "attempt %d of the task %s did not finish within %v: %s", a.run.Attempt, a.name, a.timeout, detail)
+	since := ""
+	if a.wroteAt.Load() != 0 {
+		since = " of its last write"
+	}
+	return failure.New(failure.DeadlineExceeded, "attempt %d of the task %s did not finish within %v%s: %s", a.run.Attempt, a.name, a.timeout, since, detail)
 }
 
 // panicked logs an attempt that panicked or ended its goroutine, and returns the attempt's error.

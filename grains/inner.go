@@ -230,6 +230,9 @@ func (t *innerCalls) write(ctx context.Context, to handles.Invoker, by *quernv1.
 	}
 	err := t.invokeSigned(ctx, to, by, op, w)
 	t.run.EndWrite(open, err)
+	if t.run.Progress != nil && err == nil && op.Method.Kind != handles.KindLock { // a lease renews itself even if the run hangs
+		t.run.Progress.NoteProgress()
+	}
 	if logged != nil {
 		if discarded := t.intents.settle(ctx, logged, request, resultsOf(op, len(logged), err)); discarded != nil {
 			return discarded

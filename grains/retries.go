@@ -14,7 +14,7 @@ import (
 const maxRetryDelay = 30 * 24 * time.Hour
 
 // Retries says how the attempts of a task, a step or a job are repeated; see [Timeout], [Attempts] and [Backoff].
-// Zero fields have the defaults: one minute for each attempt, no limit on attempts, and a delay that grows from
+// Zero fields have the defaults: [DefaultTaskTimeout], no limit on attempts, and a delay that grows from
 // a second to five minutes.
 //
 // Declare the rules with a mark above the method, such as "//quern:retries attempts=5 timeout=30s", from which the
@@ -47,8 +47,8 @@ func (r Retries) WithDefaults() (Retries, error) {
 // apply gives the rules to the message that starts a task.
 func (r Retries) apply(to *kind.Message) error {
 	full, err := r.WithDefaults()
-	if err == nil {
-		err = Timeout(full.Timeout).limitTask(to)
+	if err == nil && r.Timeout != 0 {
+		err = Timeout(r.Timeout).limitTask(to)
 	}
 	if err == nil && r.Attempts != 0 {
 		err = Attempts(r.Attempts).limitTask(to)

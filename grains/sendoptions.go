@@ -37,6 +37,7 @@ const (
 	optionEvery
 	optionCron
 	optionTimeout
+	optionTimeouts
 	optionAttempts
 	optionBackoff
 	optionRequester
@@ -143,7 +144,7 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 			} else {
 				ticks, err = schedule.Every(o.duration)
 			}
-		case optionTimeout, optionAttempts:
+		case optionTimeout, optionTimeouts, optionAttempts:
 			err = o.limitTask(to)
 		case optionBackoff:
 			err = o.setBackoff(to)
@@ -173,7 +174,7 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 	return makePeriodic(to, ticks, cron, t)
 }
 
-// limitTask applies the option Timeout or Attempts.
+// limitTask applies the option Timeout, AfterTimeouts or Attempts.
 func (o SendOption) limitTask(to *kind.Message) error {
 	switch {
 	case to.Timeout == 0:
@@ -181,7 +182,13 @@ func (o SendOption) limitTask(to *kind.Message) error {
 	case o.is == optionTimeout && (o.duration < time.Millisecond || o.duration > MaxTaskTimeout):
 		return fmt.Errorf("invalid timeout %v: must be between 1ms and %v", o.duration, MaxTaskTimeout)
 	case o.is == optionTimeout:
-		to.Timeout = (o.duration + time.Millisecond - 1).Milliseconds()
+		to.Timeout, to.IdleTimeout = (o.duration + time.Millisecond - 1).Milliseconds(), false
+	case o.is == optionTimeouts:
+		d := DefaultTaskTimeout
+		for i := 0; i < o.number && d < MaxIdleTimeout; i++ {
+			d = kind.DoubleTimeout(d)
+		}
+		to.Timeout, to.IdleTimeout = d.Milliseconds(), true
 	case o.number < 1:
 		return fmt.Errorf("invalid number of attempts %d: must be at least 1; omit the option for no limit", o.number)
 	default:

@@ -20,8 +20,11 @@ import (
 )
 
 const (
-	// DefaultTaskTimeout is the time limit of each attempt of a task, unless [Timeout] sets another.
+	// DefaultTaskTimeout is how long an attempt of a task without [Timeout] may run after its start, and after each of its
+	// successful writes to a grain other than a lock. That time doubles after each timeout, up to [MaxIdleTimeout].
 	DefaultTaskTimeout = time.Minute
+	// MaxIdleTimeout (2 hours) is the time at which the default timeout stops doubling.
+	MaxIdleTimeout = kind.MaxIdleTimeout
 	// MaxTaskTimeout (365 days) is the largest value for [Timeout].
 	MaxTaskTimeout = kind.MaxTaskTimeout
 	// MaxTaskReplyBytes is the maximum size of the encoded reply of a task.
@@ -68,7 +71,7 @@ func (task Task[Q, A]) Start(t AnyTurn, in Q, options ...SendOption) {
 
 // start implements Task.Start.
 func (m *method) start(t AnyTurn, in unsafe.Pointer, r Retries, newWork bool, options []SendOption) {
-	message := kind.Message{Key: t.Key(), Timeout: DefaultTaskTimeout.Milliseconds(), NewWork: newWork}
+	message := kind.Message{Key: t.Key(), Timeout: DefaultTaskTimeout.Milliseconds(), IdleTimeout: true, NewWork: newWork}
 	err := r.apply(&message)
 	if err == nil {
 		err = m.send(t, &message, in, nil, options)
@@ -79,10 +82,16 @@ func (m *method) start(t AnyTurn, in unsafe.Pointer, r Retries, newWork bool, op
 }
 
 // Timeout limits each attempt of a task to d, which must be between 1 ms and [MaxTaskTimeout]. The
-// attempt's context ends after that time. An attempt that has not returned five seconds later is
-// abandoned, and counts as failed. The default is [DefaultTaskTimeout]. In contrast, workflow.Timeout limits a
-// whole run.
+// attempt's context ends after that time, whatever the attempt has written. An attempt that has not returned five
+// seconds later is abandoned, and counts as failed. For the default, see [DefaultTaskTimeout]. In contrast,
+// workflow.Timeout limits a whole run.
 func Timeout(d time.Duration) SendOption { return SendOption{is: optionTimeout, duration: d} }
+
+// AfterTimeouts gives a task the default timeout as it is after n timeouts. It is for a grain that does its own retrying;
+// see [Task.Supervised].
+//
+// Audience: libraries.
+func AfterTimeouts(n int) SendOption { return SendOption{is: optionTimeouts, number: n} }
 
 // Attempts ends a task when n of its attempts have failed; n must be at least 1. The task's
 // [Result] then has the error of the last attempt. By default there is no limit.
@@ -123,7 +132,7 @@ type Result[Q, A any] struct {
 
 // TaskTurn is passed to each attempt of a task. TaskTurn implements context.Context. The context is
 // done when the attempt times out, when the task is canceled, when the node loses the grain's shard
-// or stops, and when the attempt has returned. The methods of TaskTurn are safe for concurrent use.
+// or stops, and when the attempt has returned. It has a deadline only with [Timeout]. The methods of TaskTurn are safe for concurrent use.
 //
 // Test context.Cause with errors.Is to learn why the context is done. After failure.Canceled, the task
 // is over. After failure.Stopping or failure.Moving, it will run again. In these three cases, the

@@ -45,6 +45,8 @@ type queueKind struct {
 	sameRequest func(stored, given json.RawMessage) bool
 	requests    rawCodec
 	attempts    attempts // of the jobs of runs, by the keys of the jobs
+	// defaultTimeout is set if the program has not chosen limits.Retries.Timeout.
+	defaultTimeout bool
 	// At most one of these is set. Otherwise, workers take the jobs.
 	function attemptFunc
 	workflow grains.Name
@@ -89,6 +91,7 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 	if k.workflow != "" && k.limits.Retries != (Retries{}) {
 		unused = errors.New("a queue from KindFor cannot have Retries, because it never repeats a run; set the retries of the workflow's steps, or its Timeout")
 	}
+	k.defaultTimeout = k.limits.Retries.Timeout == 0
 	k.limits.Retries, wrong = k.limits.Retries.WithDefaults()
 	wrong = errors.Join(unused, wrong, k.limits.Total.check(), k.limits.Group.check())
 	if wrong != nil {

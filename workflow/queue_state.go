@@ -102,6 +102,7 @@ type jobState struct {
 	Heir          bool          `json:",omitempty"` // the job has replaced a failed one; see inheritFault
 	Lingers       bool          `json:",omitempty"` // the job's run has canceled it after it had begun; 0.6.0 may have dropped it
 	Ran           bool          `json:",omitempty"` // see record; only with ForRun, and 0.6.0 may have dropped it
+	Timeouts      int           `json:",omitempty"` // the attempts that have exceeded the default timeout
 }
 
 // heldEnding is the result of a job that has ended at the given time.

@@ -106,8 +106,12 @@ func (q *queueTurn) startTask(j *jobState, body jobBody) {
 	if j.Key == q.newKey {
 		task = task.ForNewWork()
 	}
+	timeout := grains.Timeout(q.timeout(j))
+	if q.defaultTimeout && q.timeout(j) == q.limits.Retries.Timeout { // otherwise the job's deadline comes first
+		timeout = grains.AfterTimeouts(j.Timeouts)
+	}
 	// With a name and Attempts(1), the crashes of all attempts count for one job; see crashes.MessageRun.
-	task.Start(q.t, in, grains.Named(j.Key), grains.Attempts(1), grains.Timeout(q.timeout(j)), grains.OnBehalfOf(by))
+	task.Start(q.t, in, grains.Named(j.Key), grains.Attempts(1), timeout, grains.OnBehalfOf(by))
 }
 
 // attempt is the code of the task. The previous deployment may have started it.
@@ -137,6 +141,11 @@ func (k *queueKind) attempt(t *grains.TaskTurn, in jobTask) (jobEnding, error) {
 	if in.Kind != "" {
 		t.KeepFor(in.Kind, in.Key, callTask, key)
 		defer k.attempts.end(key, k.attempts.begin(key))
+	}
+	if in.Deadline != 0 && k.defaultTimeout { // the attempt's writes must not take it past the deadline
+		ctx, cancel := context.WithTimeout(t.Context, time.UnixMilli(in.Deadline).Sub(t.Began()))
+		defer cancel()
+		t.Context = ctx
 	}
 	if in.Interruptible {
 		defer k.watchStop(t, id)()
@@ -201,6 +210,9 @@ func (q *queueTurn) taskEnded(r grains.Result[jobTask, jobEnding]) error {
 		j.Resumed = j.Resumed || r.Reply.Resumed
 	}
 	j.Refused = r.Refused
+	if q.defaultTimeout && errors.Is(r.Err, failure.DeadlineExceeded) {
+		j.Timeouts++
+	}
 	switch e, failed := errors.AsType[*failure.Error](r.Err); {
 	case r.Reply.Held:
 		q.postpone(j, 0)

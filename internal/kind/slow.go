@@ -67,6 +67,8 @@ type SlowRun struct {
 	Locals locals.Use
 	// Intents is nil if the handler cannot write to other grains.
 	Intents IntentLog
+	// Progress is nil unless the run's timeout counts from its last write.
+	Progress Progress
 	// Only a test world sets Witness, and Lead, which is added to the time of a slow handler, in milliseconds.
 	Witness Witness
 	Lead    int64
@@ -81,6 +83,9 @@ type SlowRun struct {
 	closed       bool
 	calls        callWatch
 }
+
+// Progress is told about each write of a run that has succeeded, except those to locks. Any goroutine may call it.
+type Progress interface{ NoteProgress() }
 
 // Write identifies a write that a [Slow] handler makes to another grain.
 type Write struct{ Kind, Key, IdempotencyKey string }

@@ -22,6 +22,12 @@ const (
 // MaxTaskTimeout is the longest time limit that an attempt of a task can have.
 const MaxTaskTimeout = 365 * 24 * time.Hour
 
+// MaxIdleTimeout is the longest time limit that [DoubleTimeout] returns.
+const MaxIdleTimeout = 2 * time.Hour
+
+// DoubleTimeout returns the idle timeout of the attempt that follows one which has exceeded d.
+func DoubleTimeout(d time.Duration) time.Duration { return min(2*d, MaxIdleTimeout) }
+
 // Tasker is a Kind that may have tasks. Its methods may be called concurrently.
 type Tasker interface {
 	Kind

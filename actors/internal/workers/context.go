@@ -3,6 +3,7 @@ package workers
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/internal/observe/tracing"
@@ -18,6 +19,11 @@ type Context struct {
 	Span  tracing.Span  // the span of the handler or the attempt, if it is traced
 	// TellsCause makes the cause visible to context.Cause, which costs a second context.
 	TellsCause bool
+	// Idle, unless it is 0, is the time that Extend leaves. The context then reports no deadline, because other contexts
+	// and other systems would keep it. Idle needs TellsCause.
+	Idle time.Duration
+
+	extended atomic.Int64 // replaces Until unless it is 0
 
 	mu     sync.Mutex
 	made   context.Context
@@ -42,14 +48,43 @@ func (c *Context) whole() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.made == nil {
-		now := time.Now()
-		c.made, c.stop = context.WithDeadline(c.Span.In(context.Background()), now.Add(c.Until-now.Sub(Origin)))
+		c.made, c.stop = c.withTimeout(c.Span.In(context.Background()))
 		if c.TellsCause {
 			c.made, c.cancel = context.WithCancelCause(c.made)
 		}
 		c.cancelMade()
 	}
 	return c.made
+}
+
+// withTimeout returns a context that ends when no time remains.
+func (c *Context) withTimeout(parent context.Context) (context.Context, context.CancelFunc) {
+	if c.Idle != 0 {
+		return newIdleContext(parent, c)
+	}
+	now := time.Now()
+	return context.WithDeadline(parent, now.Add(c.Until-now.Sub(Origin)))
+}
+
+// Remaining returns the time until the deadline. Any goroutine may call it.
+func (c *Context) Remaining() time.Duration {
+	now := time.Since(Origin)
+	if extended := c.extended.Load(); extended != 0 {
+		return time.Duration(extended) - now
+	}
+	return c.Until - now
+}
+
+// Extend moves the deadline to Idle from now, unless the context has ended or its deadline has passed. It reports
+// whether it has. Any goroutine may call it.
+func (c *Context) Extend() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.cause != nil || c.Remaining() <= 0 {
+		return false
+	}
+	c.extended.Store(int64(time.Since(Origin) + c.Idle))
+	return true
 }
 
 // End cancels the context.

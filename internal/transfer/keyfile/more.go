@@ -105,6 +105,7 @@ type taskLine struct {
 	Excused      bool   `json:"excused,omitempty"`
 	RefusedWrite string `json:"refused_write,omitempty"`
 	AfterExpiry  bool   `json:"after_expiry,omitempty"`
+	IdleTimeout  bool   `json:"idle_timeout,omitempty"`
 }
 
 func (t *taskLine) record() *storev1.TaskRecord {
@@ -114,6 +115,7 @@ func (t *taskLine) record() *storev1.TaskRecord {
 	return &storev1.TaskRecord{
 		TimeoutMs: int64(t.TimeoutMs), MaxAttempts: uint32(t.MaxAttempts), Attempt: uint32(t.Attempt), Ended: t.Ended, Reply: t.Reply, Error: t.Error.record(), StoreId: t.StoreID,
 		FirstRetryMs: uint32(t.FirstRetryMs), LastRetryMs: uint32(t.LastRetryMs), Excused: t.Excused, RefusedWrite: t.RefusedWrite, AfterExpiry: t.AfterExpiry,
+		IdleTimeout: t.IdleTimeout,
 	}
 }
 
@@ -161,6 +163,7 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 			one.Task = &taskLine{
 				number(t.GetTimeoutMs()), count(t.GetMaxAttempts()), count(t.GetAttempt()), t.GetEnded(), t.GetReply(), lineOf(t.GetError()), t.GetStoreId(),
 				count(t.GetFirstRetryMs()), count(t.GetLastRetryMs()), t.GetExcused(), t.GetRefusedWrite(), t.GetAfterExpiry(),
+				t.GetIdleTimeout(),
 			}
 		}
 		if r := m.GetRepeat(); r != nil {

@@ -68,7 +68,8 @@ var limitSections = []struct {
 		{"times that a subscriber leaves and returns while earlier entries wait for it", "internal/kind/fanout", "MaxGaps", count, "`LIMIT`"},
 	}},
 	{"Tasks", []bound{
-		{"time of one attempt (`grains.Timeout`)", "grains", "DefaultTaskTimeout", duration, "the attempt fails"},
+		{"time of an attempt since its last write, unless `grains.Timeout` sets a total", "grains", "DefaultTaskTimeout", duration, "the attempt fails, and the next one has twice the time"},
+		{"that time after repeated timeouts", "grains", "MaxIdleTimeout", duration, "the attempt fails"},
 		{"reply of a task", "grains", "MaxTaskReplyBytes", size, "the task ends with `LIMIT`"},
 		{"replies and times that a task or a slow handler stores for [later runs](background.md#later-runs)", "grains", "maxObservedBytes", size, "further ones are not replayed"},
 		{"record of such a run's writes and replies; about 70 bytes for a write with a short key", "grains", "maxLogBytes", size, "a later run may omit the further writes"},
