@@ -25,6 +25,7 @@ type taskAttempt struct {
 	name       string // the task's name in its kind
 	task       kind.Task
 	timeout    time.Duration
+	startedAs  uint64 // see TaskRecord.at_most_once
 	run        kind.TaskRun
 	intents    intentLog
 	context    workers.ExpiringContext
@@ -176,6 +177,8 @@ func (ts *tasks) claim(a *taskAttempt, g *grain, msg *message) {
 	run.Attempt = msg.GetTask().GetAttempt()
 	run.Cluster = record.HomeStore(msg.GetTask())
 	run.NewWork = msg.newWork
+	a.startedAs = msg.GetTask().GetAtMostOnce()
+	run.AtMostOnce = a.startedAs != 0
 	run.Log = s.rt.log
 	run.Invoker = s.rt.cfg.Invoker
 	if msg.GetTask().GetIdleTimeout() {
@@ -236,8 +239,33 @@ func (a *taskAttempt) runTask() {
 			a.result.err = a.panicked(recover())
 		}
 	}()
-	a.result.reply, a.result.err = a.task.Run(&a.context, &a.run)
+	if a.run.AtMostOnce {
+		a.result.err = a.checkRestore()
+	}
+	if a.result.err == nil {
+		a.result.reply, a.result.err = a.task.Run(&a.context, &a.run)
+	}
 	a.result.returned = true
+}
+
+// errRestored is the result of an attempt whose task may have run in the period that a restore has undone.
+var errRestored = errors.New("actors: the task is older than a restore")
+
+// checkRestore returns errRestored if the store has been restored since the task was started, or another error if that is unknown.
+func (a *taskAttempt) checkRestore() (restored error) {
+	s := a.activation.owner
+	ctx, cancel := context.WithTimeout(&a.context, readTimeout)
+	defer cancel()
+	err := s.rt.store.Read(ctx, s.id, [][]byte{record.RestoreKey()}, func(_ int, value []byte) {
+		if record.PrecedesRestore(a.startedAs, value) {
+			restored = errRestored
+		}
+	})
+	if err != nil {
+		a.run.Untried.Store(true)
+		return failure.New(failure.HandlerFailed, "the task %s cannot read whether the store was restored: %v", a.name, err)
+	}
+	return restored
 }
 
 // NoteProgress implements kind.Progress.

@@ -93,6 +93,7 @@ var (
 		"ReadMethod.Guarded":         func(s *specimen) { s.read.Guarded(handles.Guard{Lock: "a"}) },
 		"WriteMethod.Guarded":        func(s *specimen) { s.write.Guarded(handles.Guard{Lock: "a"}) },
 		"Task.With":                  func(s *specimen) { s.task.With(grains.Retries{Attempts: 1}) },
+		"Task.AtMostOnce":            func(s *specimen) { s.task.AtMostOnce() },
 		"Task.Supervised":            func(s *specimen) { s.task.Supervised() },
 		"Task.ForNewWork":            func(s *specimen) { s.task.ForNewWork() },
 		"Task.Unvarying":             func(s *specimen) { s.task.Unvarying() },

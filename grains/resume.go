@@ -102,10 +102,13 @@ func (t *TaskTurn) KeepFor(of Name, key, task, work string) {
 func (t *TaskTurn) Repeat(refused ...string) { t.repeats = append(t.repeats, refused...) }
 
 // MarkSkipped declares that the attempt returns without having tried its [Resumable] work. It then need not
-// repeat the writes of earlier attempts.
+// repeat the writes of earlier attempts, and is not the one run of [Task.AtMostOnce].
 //
 // Audience: libraries.
-func (t *TaskTurn) MarkSkipped() { t.intents.skip() }
+func (t *TaskTurn) MarkSkipped() {
+	t.intents.skip()
+	t.attempt.Untried.Store(true)
+}
 
 // MarkUpgraded declares that the attempt's only write is a result of [WriteMethod.UpgradeCall], and that all other attempts
 // of its [Resumable] work make the same call in some version. They then all get the result of the one that was

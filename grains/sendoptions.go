@@ -156,6 +156,8 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 		}
 	}
 	switch {
+	case to.AtMostOnce && to.Attempts > 1:
+		return fmt.Errorf("it runs at most once, so it cannot have %d attempts", to.Attempts)
 	case timed:
 		to.Due, err = dueMillis(at)
 	case to.Timeout != 0:

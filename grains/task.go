@@ -38,10 +38,17 @@ type Task[Q, A any] struct {
 	_  [0]func(Q) A // prevents comparison, so that fields can be added later; see also erase.go
 	to *method
 
-	retries    Retries
+	taskRules
+
 	supervised bool
 	unvarying  bool
+}
+
+// taskRules has the options of a task that take effect when it is started.
+type taskRules struct {
+	retries    Retries
 	newWork    bool
+	atMostOnce bool
 }
 
 // NewTask declares a task of a kind. The task's name consists of letters, digits and underscores,
@@ -66,19 +73,33 @@ func NewTask[Q, A any](kind Name, name string) Task[Q, A] {
 // A task counts as one of the grain's pending messages. Start fails the turn under the same
 // conditions as [WriteMethod.Send].
 func (task Task[Q, A]) Start(t AnyTurn, in Q, options ...SendOption) {
-	task.to.start(t, place(task.to.request, in, nil), task.retries, task.newWork, options)
+	task.to.start(t, place(task.to.request, in, nil), task.taskRules, options)
 }
 
 // start implements Task.Start.
-func (m *method) start(t AnyTurn, in unsafe.Pointer, r Retries, newWork bool, options []SendOption) {
-	message := kind.Message{Key: t.Key(), Timeout: DefaultTaskTimeout.Milliseconds(), IdleTimeout: true, NewWork: newWork}
-	err := r.apply(&message)
+func (m *method) start(t AnyTurn, in unsafe.Pointer, rules taskRules, options []SendOption) {
+	message := kind.Message{
+		Key: t.Key(), Timeout: DefaultTaskTimeout.Milliseconds(), IdleTimeout: true,
+		NewWork: rules.newWork, AtMostOnce: rules.atMostOnce,
+	}
+	err := rules.retries.apply(&message)
 	if err == nil {
 		err = m.send(t, &message, in, nil, options)
 	}
 	if err != nil {
 		t.more().fail(fmt.Errorf("cannot start task %s: %w", m, err))
 	}
+}
+
+// AtMostOnce returns a copy of the task whose function is never called a second time, for a system that takes no
+// idempotency key. Declare it with the mark "//quern:with AtMostOnce()".
+//
+// Whatever the function returns ends the task, even [Later]. If a crash, a shutdown or a shard move interrupts the attempt, the
+// task ends with OUTCOME_UNKNOWN. So does a task that a restore or an import has brought back, because it may have run since.
+// A limit of more than one attempt fails the turn that starts the task.
+func (task Task[Q, A]) AtMostOnce() Task[Q, A] {
+	task.atMostOnce = true
+	return task
 }
 
 // Timeout limits each attempt of a task to d, which must be between 1 ms and [MaxTaskTimeout]. The
@@ -97,7 +118,7 @@ func AfterTimeouts(n int) SendOption { return SendOption{is: optionTimeouts, num
 // [Result] then has the error of the last attempt. By default there is no limit.
 //
 // An attempt that is interrupted by a crash, a shutdown or a shard move does not count as failed, so
-// a task may run more than n times. Nor does one that returns [Later], or that fails because Quern
+// a task may run more than n times; see [Task.AtMostOnce]. Nor does one that returns [Later], or that fails because Quern
 // has turned away one of its calls, as it does in read-only mode. A task that keeps crashing its node
 // is delayed, or parked until an operator retries it, regardless of n.
 func Attempts(n int) SendOption { return SendOption{is: optionAttempts, number: n} }
@@ -120,7 +141,7 @@ type Result[Q, A any] struct {
 	// Err is nil or a *failure.Error. Use errors.Is to test for a refusal that the task returned. If
 	// the task ran out of attempts, the reason is HANDLER_FAILED, or DEADLINE_EXCEEDED if the last
 	// attempt timed out. The reason is LIMIT if the reply could not be encoded, or if the reply or the
-	// refusal was too large. RetryAfter is the delay for which the last attempt has asked.
+	// refusal was too large. For OUTCOME_UNKNOWN, see [Task.AtMostOnce]. RetryAfter is the delay for which the last attempt has asked.
 	Err error
 	// Excused is set if the attempt of a [Task.Supervised] task does not count as failed; see [Attempts].
 	Excused bool
@@ -322,19 +343,21 @@ func (task *boundTask) Supervised() bool { return task.supervised }
 func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error) {
 	m := task.method
 	q, err := m.currentCommand(&command{Request: run.Request})
-	if err != nil {
-		return nil, err
+	if err == nil {
+		err = m.checkMessage(q, shape.Task, task.dropped)
 	}
-	if err := m.checkMessage(q, shape.Task, task.dropped); err != nil {
+	if err != nil {
+		run.Untried.Store(true)
 		return nil, err
 	}
 	t, in, as, err := task.beginPass(ctx, run, q, nil)
 	if err != nil {
+		run.Untried.Store(true)
 		return nil, err
 	}
 	defer func() { run.Remark = t.replayRemark() }() // in case of a panic
 	var out unsafe.Pointer
-	if t.intents.try(func() { out, err = task.attempt(t, in) }) {
+	if t.intents.try(func() { out, err = task.attempt(t, in) }) && !run.AtMostOnce {
 		replay, in, _, wrong := task.beginPass(ctx, run, q, t)
 		if wrong != nil {
 			return nil, wrong
@@ -381,6 +404,7 @@ func (task *boundTask) beginPass(ctx context.Context, run *kind.TaskRun, q *comm
 		if err := t.intents.open(ctx, &run.SlowRun, t, t.task != nil && !run.NewWork); err != nil {
 			return nil, nil, as, failure.New(failure.HandlerFailed, "%s cannot read the writes of its earlier attempts: %s", task.method, excerpt(err))
 		}
+		t.intents.replays = t.intents.replays || run.AtMostOnce // a fresh pass could be discarded, and a replay would follow it
 	}
 	t.Context = t.intents.begin(t.Context, &run.SlowRun, t, task.method)
 	return t, in, as, nil

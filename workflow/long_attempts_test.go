@@ -1,11 +1,15 @@
 package workflow_test
 
 import (
+	"errors"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/testnode"
@@ -92,4 +96,46 @@ func TestJobsHaveTheDefaultTimeoutOfTasks(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestStepsAndJobsRunAtMostOnce(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
+		var calls atomic.Int32
+		hang := func(a *workflow.Attempt, _ int) (int, error) {
+			calls.Add(1)
+			<-a.Done()
+			return 0, a.Err()
+		}
+		wires, pay := workflow.NewQueue[int, int]("Wires").AtMostOnce(), workflow.NewStep[int, int]("Pay").AtMostOnce()
+		payout := workflow.New[int, int]("Payout")
+		deploy := func() {
+			n.Deploy(wires.Kind(workflow.Limits{}, hang), payout.Kind(pay.Do, workflow.OnStep(pay, hang)))
+			bubble.Pass(10 * time.Second)
+		}
+		deploy()
+		_, added := wires.Add.Call(t.Context(), n, "q", workflow.Job[int]{Request: 1})
+		_, started := payout.Start.Call(t.Context(), n, "r", 1)
+		bubble.Pass(time.Second)
+		_, retried := payout.Retry.Call(t.Context(), n, "r", struct{}{}) // it starts other pending steps again
+		if err := errors.Join(added, started, retried); err != nil {
+			t.Fatal(err)
+		}
+		deploy()
+
+		if calls.Load() != 2 {
+			t.Errorf("the step and the job have run %d times together", calls.Load())
+		}
+		dead, err := wires.Dead.Call(t.Context(), n, "q", "")
+		if err != nil || len(dead) != 1 || !errors.Is(dead[0].Fault.Err(), failure.OutcomeUnknown) {
+			t.Errorf("the dead jobs are %+v, %v", dead, err)
+		}
+		status, err := payout.Status.Call(t.Context(), n, "r", struct{}{})
+		if err != nil || !errors.Is(status.Fault.Err(), failure.OutcomeUnknown) {
+			t.Errorf("the run has the status %+v, %v", status, err)
+		}
+		if err := n.TryDeploy(wires.Kind(workflow.Limits{}, nil)); err == nil || !strings.Contains(err.Error(), "only a queue with a function") {
+			t.Errorf("a queue with workers got %v", err)
+		}
+	})
 }

@@ -37,7 +37,7 @@ type signature struct {
 	hash     requestHash
 	upgrades int // see record
 
-	interruptible, anyRequest bool
+	interruptible, anyRequest, atMostOnce bool
 }
 
 // launchSpec has the data for starting an operation, apart from its signature. It is not stored.
@@ -128,7 +128,7 @@ func (w *Run) begin(name string, want signature, prepare func(*launchSpec)) *ope
 		x.block("the results before %s exceed %d MiB; use Again or child runs", path, maxResultBytes>>20)
 	}
 	upgraded := op.Type == typeCall && !want.hash.matches(op.Hash, op.Packing) // only its task has the recorded request
-	if op.Unsent || (x.retried && op.Lost) || (x.restart && op.isTask() && !upgraded) {
+	if op.Unsent || (x.retried && op.Lost) || (x.restart && op.isTask() && !upgraded && !want.atMostOnce) {
 		if upgraded {
 			op.Hash, op.Packing = want.hash.packed, want.hash.packing
 			op.Upgrades = want.upgrades

@@ -35,6 +35,7 @@ type Queue[Q, A any] struct {
 	SetLimit  grains.WriteMethod[Override, struct{}]
 
 	name        grains.Name
+	atMostOnce  bool
 	requests    grains.Codec[Q]
 	addUpgrades []grains.ValueUpgrade[Job[Q]] // for KindFor, which declares Add again
 }
@@ -67,6 +68,13 @@ func declareAdd[Q any](kind grains.Name) grains.WriteMethod[Job[Q], string] {
 		return add
 	}
 	return add
+}
+
+// AtMostOnce returns a copy of q whose kind calls its function only once for each job, as with [grains.Task.AtMostOnce]. Only
+// a Retry starts a job again. The queue must have a function.
+func (q Queue[Q, A]) AtMostOnce() Queue[Q, A] {
+	q.atMostOnce = true
+	return q
 }
 
 // Go adds a job on behalf of a run. The operation's name is the queue's kind. The job belongs to the run, so j.ID,

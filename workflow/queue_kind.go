@@ -74,6 +74,19 @@ func (k *queueKind) accept(stored json.RawMessage) (json.RawMessage, error) {
 
 func (k *queueKind) hasWorkers() bool { return k.function == nil && k.workflow == "" }
 
+// runOnce applies Queue.AtMostOnce.
+func (k *queueKind) runOnce() error {
+	switch {
+	case k.function == nil:
+		return errors.New("only a queue with a function can run its jobs at most once")
+	case k.limits.Retries.Attempts > 1:
+		return fmt.Errorf("the jobs run at most once, so they cannot have %d attempts", k.limits.Retries.Attempts)
+	}
+	k.task = k.task.AtMostOnce()
+	k.limits.Retries.Attempts = 1
+	return nil
+}
+
 // bind returns the kind. It has the same methods whoever performs the jobs, so that the attempts of the
 // previous deployment can end.
 func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
@@ -90,6 +103,9 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 	var unused, wrong error
 	if k.workflow != "" && k.limits.Retries != (Retries{}) {
 		unused = errors.New("a queue from KindFor cannot have Retries, because it never repeats a run; set the retries of the workflow's steps, or its Timeout")
+	}
+	if q.atMostOnce {
+		unused = errors.Join(unused, k.runOnce())
 	}
 	k.defaultTimeout = k.limits.Retries.Timeout == 0
 	k.limits.Retries, wrong = k.limits.Retries.WithDefaults()

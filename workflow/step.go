@@ -16,6 +16,7 @@ type Step[Q, A any] struct {
 	types                     codecs[Q, A]
 	retries                   Retries
 	interruptible, anyRequest bool
+	atMostOnce                bool
 }
 
 // NewStep declares a step, which any number of workflows can bind. The name follows the rules for tasks.
@@ -56,6 +57,13 @@ func (s Step[Q, A]) Interruptible() Step[Q, A] {
 	return s
 }
 
+// AtMostOnce returns a copy of s whose function is not called a second time, as with [grains.Task.AtMostOnce]. Only a Retry of
+// a run that has failed at the step, or whose task was dropped, starts it again.
+func (s Step[Q, A]) AtMostOnce() Step[Q, A] {
+	s.atMostOnce = true
+	return s
+}
+
 // AnyRequest returns a copy of s that accepts its record even if that was made with another request.
 func (s Step[Q, A]) AnyRequest() Step[Q, A] {
 	s.anyRequest = true
@@ -70,13 +78,19 @@ func (s Step[Q, A]) Go(w *Run, in Q) Future[A] {
 	if !isBound {
 		types = s.types
 	}
-	want := signature{opType: typeStep, hash: hashOf(w, s.name, in), interruptible: s.interruptible, anyRequest: s.anyRequest}
+	want := signature{opType: typeStep, hash: hashOf(w, s.name, in), interruptible: s.interruptible, anyRequest: s.anyRequest, atMostOnce: s.atMostOnce}
 	want.upgrades = types.requests.Version() - 1
 	op := w.begin(s.name, want, func(spec *launchSpec) {
 		if _, err := s.retries.WithDefaults(); err != nil {
 			x.block("the step %s: %v", s.name, err)
 		}
+		if s.atMostOnce && s.retries.Attempts > 1 {
+			x.block("the step %s runs at most once, so it cannot have %d attempts", s.name, s.retries.Attempts)
+		}
 		spec.task, spec.retries = bound.task, s.retries
+		if s.atMostOnce {
+			spec.task = spec.task.AtMostOnce()
+		}
 		spec.job.Request = types.requests.Wrap(encode(w, s.name, in))
 		spec.children = x.childrenForStep()
 	})
@@ -106,6 +120,7 @@ func OnStep[Q, A any](s Step[Q, A], attempt func(*Attempt, Q) (A, error)) Part {
 		versioned := func(t *grains.TaskTurn, id string, number int, request json.RawMessage) (ending, error) {
 			request, err := s.types.requests.Accept(request, e.kind, requests)
 			if errors.Is(err, failure.StateTooNew) { // a rollout must not use up the attempts
+				t.MarkSkipped()
 				return ending{}, grains.Later(blockedDelay).Stuck("cannot read the request: " + err.Error())
 			}
 			if err != nil {

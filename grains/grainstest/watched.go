@@ -85,7 +85,7 @@ func (k *watched) Task(name string) kind.Task {
 
 // repeated is a task whose first successful attempt is discarded, as if its shard had moved just as
 // the attempt finished. An attempt that fails is not discarded, because a test that injects a single
-// failure must be able to observe it.
+// failure must be able to observe it. Nor is the attempt of a task that runs at most once.
 type repeated struct {
 	kind.Task
 
@@ -96,11 +96,11 @@ type repeated struct {
 // Run implements kind.Task.
 func (task repeated) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error) {
 	_, last := task.of.succeeded.Load(run.Identity)
-	run.Witness = task.of.runs.witness(task.name, run.Kind+"/"+run.Key, last, new(bool))
+	run.Witness = task.of.runs.witness(task.name, run.Kind+"/"+run.Key, last || run.AtMostOnce, new(bool))
 	reply, err := task.Task.Run(ctx, run)
 	task.of.losses.attemptEnded(run.Identity, err)
-	if err != nil {
-		return nil, err
+	if err != nil || run.AtMostOnce {
+		return reply, err
 	}
 	if _, again := task.of.succeeded.LoadOrStore(run.Identity, true); !again {
 		return nil, kind.ErrInterrupted

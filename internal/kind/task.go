@@ -76,6 +76,10 @@ type TaskRun struct {
 	Attempt uint32
 	// NewWork is [Message.NewWork], unless the task has left memory since.
 	NewWork bool
+	// AtMostOnce is as in [Message]. Untried is set if the attempt has returned without beginning the task's work, so that
+	// another may follow.
+	AtMostOnce bool
+	Untried    atomic.Bool
 	// Began is when the attempt began, in Unix milliseconds on the shard's clock.
 	Began int64
 	// Cluster is the ID of the store in which the task was started.

@@ -65,7 +65,7 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 		}
 		began := max(r.Time, now.UnixMilli())
 		lineage := storage.Record{Key: []byte{record.TableLineage}, Delete: true} // invalidates the cursors of changes
-		records := []storage.Record{paused, record.LostPeriod(r.Time, began), lineage}
+		records := []storage.Record{paused, record.Restore(epoch << Shift), record.LostPeriod(r.Time, began), lineage}
 		blocks, err := writable(ctx, store, requests[i].Shard)
 		if err != nil {
 			return err

@@ -175,6 +175,7 @@ func (p *exporter) readMessages(ctx context.Context, shard uint32, r *quernv1.Ke
 			purged = message.GetOriginNumber()
 		case number <= purged && !fanout.IsMethod(message.GetMethod()):
 		case message.GetMethod() != kind.MethodExpire: // an import sets this reminder again
+			record.EndCopiedTask(message)
 			r.Messages = append(r.Messages, message)
 			size += len(value)
 		}

@@ -9,6 +9,20 @@ import (
 // TableLost holds the periods whose changes a restore or an import may have undone.
 const TableLost = 'l'
 
+// RestoreKey returns the key of the record that a restore leaves in each shard. It sorts before the periods.
+func RestoreKey() []byte { return []byte{TableLost} }
+
+// Restore returns that record. The shard's numbers from before the restore are less than the given one.
+func Restore(firstNumber uint64) storage.Record {
+	return storage.Record{Key: RestoreKey(), Value: binary.BigEndian.AppendUint64(nil, firstNumber)}
+}
+
+// PrecedesRestore reports whether a shard drew a number before the restore whose record has the given value. It returns true
+// if the value is malformed.
+func PrecedesRestore(number uint64, value []byte) bool {
+	return len(value) < 8 || number < binary.BigEndian.Uint64(value)
+}
+
 // LostPeriod returns the record of the period [from, to), in Unix milliseconds.
 func LostPeriod(from, to int64) storage.Record {
 	return storage.Record{

@@ -99,6 +99,21 @@ func EndedTask(task *storev1.TaskRecord, reply []byte, err *failure.Error) *stor
 	return ended
 }
 
+// MayHaveRun returns the result of a task that must run at most once, and of which nobody knows whether it has.
+func MayHaveRun(m *storev1.MessageRecord, why string) *failure.Error {
+	return failure.New(failure.OutcomeUnknown, "the task %s runs at most once, and may have had its effect: %s", Handler(m), why)
+}
+
+// EndCopiedTask ends the task in a copy of a message, if the copy must not run it. The original may still do so.
+func EndCopiedTask(m *storev1.MessageRecord) {
+	task := m.GetTask()
+	if task.GetAtMostOnce() == 0 {
+		return
+	}
+	m.Task = EndedTask(task, nil, MayHaveRun(m, "its grain was exported"))
+	m.Failures, m.Failure = 0, ""
+}
+
 // PrecedesExpiry reports whether something that a grain has scheduled for itself must run before the grain expires. That is
 // so for its reminders and the results of its tasks, if they were due by then, but not for ticks. An expiry that has no time
 // has canceled the later ones already; see kind.LaterReminders.
