@@ -20,7 +20,7 @@ func (ml *mail) refuseDeletion(g *grain, ib *inbox, sent []kind.Message, at int)
 	}
 	for msg := range ib.schedule.All {
 		isTask := msg.GetTask() != nil && msg != ml.handling // until the grain has received its result
-		if msg.reminder && (isTask || isOther(msg.GetKind(), msg.GetKey())) && !kind.Cancels(sent, msg.GetName()) {
+		if msg.reminder && !msg.GetTask().GetCanceled() && (isTask || isOther(msg.GetKind(), msg.GetKey())) && !kind.Cancels(sent, msg.GetName()) {
 			return deletionLoses(isTask, msg.GetKind(), msg.handler())
 		}
 	}

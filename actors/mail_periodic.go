@@ -32,7 +32,7 @@ const scheduleRetry = 60_000
 // caller. Its current tick keeps its time, its failures and its ID.
 func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *callinfo.Info) bool {
 	s := ml.shard
-	named := ib.named(sent.Name)
+	named := slices.DeleteFunc(ib.named(sent.Name), func(msg *message) bool { return msg.GetTask().GetCanceled() })
 	if len(named) != 1 || !named[0].hasTicksOf(sent, cmp.Or(sent.Ran.At, s.clock.seen())) {
 		return false
 	}

@@ -65,7 +65,10 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		if command.GetMethod() == invoke.GrainDrop && msg.GetMethod() == kind.MethodExpire && !g.unserved() {
 			return false, failure.New(failure.ConditionFailed, "message %s expires a feed or a table, and cannot be dropped; to keep the entries, remove KeepFor", id)
 		}
-		if command.GetMethod() == invoke.GrainDrop {
+		if command.GetMethod() == invoke.GrainDrop && msg.owesCancellation() && msg.awaitsAttempt() && !g.unserved() {
+			s.crashes.Forget(g.storedAddress(), &msg.MessageRecord)
+			ml.cancelTask(g, msg)
+		} else if command.GetMethod() == invoke.GrainDrop {
 			ml.remove(g, ib, msg)
 			s.crashes.Forget(g.storedAddress(), &msg.MessageRecord)
 			s.subscriptions.confirm(msg) // without its acknowledgment, the publisher would wait forever

@@ -77,6 +77,7 @@ type stepKind uint8
 const (
 	stepClaim stepKind = iota
 	stepCancel
+	stepHalt // like stepCancel, but the attempt still reports its end
 	stepFinish
 )
 
@@ -126,13 +127,17 @@ func (ts *tasks) committed() {
 // have been canceled in the same commit.
 func (ts *tasks) apply(transitions *[]taskTransition) {
 	for _, transition := range *transitions {
-		if transition.what != stepClaim {
+		switch transition.what {
+		case stepCancel, stepFinish:
 			ts.forget(transition.attempt)
+		case stepHalt:
+			ts.halted(transition.attempt)
+		case stepClaim:
 		}
 	}
 	for _, transition := range *transitions {
-		if transition.what == stepClaim && ts.current(transition.attempt) {
-			ts.launch(transition.attempt)
+		if a := transition.attempt; transition.what == stepClaim && ts.current(a) && !a.halted {
+			ts.launch(a)
 		}
 	}
 	clear(*transitions)
@@ -154,9 +159,9 @@ func (ts *tasks) undo(transition taskTransition) {
 	switch a := transition.attempt; transition.what {
 	case stepClaim:
 		ts.forget(a)
-	case stepCancel:
-		a.canceled = false
-		a.run.Locals.SetCanceled(false)
+	case stepCancel, stepHalt:
+		a.canceled = a.halted
+		a.run.Locals.SetCanceled(a.halted)
 	case stepFinish:
 		a.stage = attemptReturned
 	}
@@ -222,6 +227,39 @@ func (ts *tasks) cancel(g *grain, msg *message) {
 		a.run.Locals.SetCanceled(true)
 		ts.note(taskTransition{a, g, stepCancel})
 	}
+}
+
+// halt is like cancel for a task that stays in its inbox until its attempt has ended. It returns false if there is no attempt.
+func (ts *tasks) halt(g *grain, msg *message) bool {
+	a := ts.attempts[msg.GetTask().GetTicket()]
+	if a == nil || a.stage == attemptLoading {
+		return false
+	}
+	a.canceled = true
+	a.run.Locals.SetCanceled(true)
+	ts.note(taskTransition{a, g, stepHalt})
+	return true
+}
+
+// halted ends an attempt once the cancellation of tasks.halt is durable.
+func (ts *tasks) halted(a *taskAttempt) {
+	a.halted = true
+	switch {
+	case !ts.current(a):
+	case a.stage == attemptClaimed:
+		a.err = errTaskCanceled
+		ts.report(a)
+	case a.stage == attemptRunning:
+		a.context.EndWith(errTaskCanceled)
+		ts.awaitReturn(a, ts.shard.now())
+		ts.sweepAt(a.deadline)
+	}
+}
+
+// awaitReturn sets the time at which an attempt whose context has ended is abandoned.
+func (*tasks) awaitReturn(a *taskAttempt, now int64) {
+	a.deadline, a.since = now+slowGrace.Milliseconds(), time.Since(clockOrigin)
+	a.patience = idleAttemptWait
 }
 
 // running reports whether the task with the given ticket has an attempt that has not ended.
@@ -338,24 +376,15 @@ func (ts *tasks) sweep() {
 		if a.stage == attemptRunning {
 			ts.checkDeadline(a, now)
 		}
-		if a.stage == attemptReturned && !a.canceled {
+		if a.stage == attemptReturned {
 			ts.report(a)
 		}
 	}
 }
 
 func (ts *tasks) checkDeadline(a *taskAttempt, now int64) {
-	if at := a.wroteAt.Load(); at != 0 && !a.context.Expired() {
-		a.deadline = max(a.deadline, at+a.timeout.Milliseconds())
-	}
-	remaining := a.context.Remaining()
-	if now >= a.deadline && remaining > clockTolerance && ts.shard.clock.simulated == nil {
-		a.deadline = now + remaining.Milliseconds() // the shard's clock has jumped forward
-	}
-	if now >= a.deadline && !a.context.Expired() {
-		a.context.Expire()
-		a.deadline, a.since = now+slowGrace.Milliseconds(), time.Since(clockOrigin)
-		a.patience = idleAttemptWait
+	if !a.halted && !a.context.Expired() {
+		ts.checkTimeout(a, now)
 	}
 	if now < a.deadline {
 		ts.sweepAt(a.deadline)
@@ -363,6 +392,20 @@ func (ts *tasks) checkDeadline(a *taskAttempt, now int64) {
 	}
 	a.abandon()
 	a.stage, a.err = attemptReturned, a.timedOut("it ignored its context and was abandoned")
+}
+
+// checkTimeout ends the context of an attempt that has timed out. The deadline is in the future afterwards.
+func (ts *tasks) checkTimeout(a *taskAttempt, now int64) {
+	if at := a.wroteAt.Load(); at != 0 {
+		a.deadline = max(a.deadline, at+a.timeout.Milliseconds())
+	}
+	if remaining := a.context.Remaining(); now >= a.deadline && remaining > clockTolerance && ts.shard.clock.simulated == nil {
+		a.deadline = now + remaining.Milliseconds() // the shard's clock has jumped forward
+	}
+	if now >= a.deadline {
+		a.context.Expire()
+		ts.awaitReturn(a, now)
+	}
 }
 
 // busy reports whether RunUntilIdle must wait for the tasks.

@@ -41,8 +41,9 @@ type taskAttempt struct {
 	}
 
 	stage attemptStage
-	// canceled is set from the turn that cancels the task until that turn is durable.
-	canceled bool
+	// canceled is set by the turn that cancels the task. Once that turn is durable, the attempt is
+	// dropped. But if the task reports its cancellation, halted is set instead.
+	canceled, halted bool
 	// The fields grain and inbox are set by the claim. The attempt keeps the inbox in
 	// memory, but a rollback may drop the grain, and these fields are then obsolete.
 	grain *grain
@@ -53,7 +54,7 @@ type taskAttempt struct {
 	deadline int64
 	since    time.Duration
 	patience time.Duration // how long after since RunUntilIdle examines the attempt, or 0 if it no longer waits
-	launched time.Duration // when the attempt started, as an offset from clockOrigin
+	launched time.Duration // when the attempt started, as an offset from clockOrigin, or 0
 	mark     crashes.RunMark
 	reply    []byte
 	err      error
@@ -117,7 +118,7 @@ func (a *taskAttempt) turn(s *shard, g *grain, c *call) {
 	ts := &s.tasks
 	ib := g.inbox()
 	switch msg := ib.queuedTask(a.run.Ticket); {
-	case !ts.current(a), a.canceled:
+	case !ts.current(a), a.canceled && msg == nil:
 	case a.slotQueue.Pool() == &s.rt.handlerSlots:
 		s.waits.useSlot(g, a)
 	case msg == nil:
@@ -128,7 +129,9 @@ func (a *taskAttempt) turn(s *shard, g *grain, c *call) {
 	case a.stage == attemptReporting:
 		a.stage = attemptFinished
 		ts.note(taskTransition{a, g, stepFinish})
-		s.meter.attemptEnded(a)
+		if a.launched != 0 {
+			s.meter.attemptEnded(a)
+		}
 		if e, _ := errors.AsType[*failure.Error](a.err); (a.err == nil || (e != nil && endsTask(e))) && !a.run.Unfinished.Load() {
 			s.dedup.endIntents(g, &a.intents)
 		}
@@ -297,8 +300,8 @@ func (a *taskAttempt) panicked(reason any) error {
 		a.run.Attempt, a.name, record.ShortReason(fmt.Sprint(reason)), a.run.Remark)
 }
 
-// returned takes the result of an attempt. It drops the result of an attempt that was canceled or
-// abandoned.
+// returned takes the result of an attempt. It drops the result of an attempt that the shard has
+// dropped or abandoned.
 func (ts *tasks) returned(a *taskAttempt, reply []byte, err error) {
 	if ts.current(a) && a.stage == attemptRunning {
 		a.reply, a.err = reply, err

@@ -97,6 +97,7 @@ var (
 		"Task.Supervised":            func(s *specimen) { s.task.Supervised() },
 		"Task.ForNewWork":            func(s *specimen) { s.task.ForNewWork() },
 		"Task.Unvarying":             func(s *specimen) { s.task.Unvarying() },
+		"Task.ReportsCancellation":   func(s *specimen) { s.task.ReportsCancellation() },
 		"Index.Where":                func(s *specimen) { s.index.Where("", "=", 1) },
 		"Index.WithTag":              func(s *specimen) { s.index.WithTag("a") },
 		"Local.IdleFor":              func(s *specimen) { s.local.IdleFor(time.Hour) },

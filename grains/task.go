@@ -49,6 +49,8 @@ type taskRules struct {
 	retries    Retries
 	newWork    bool
 	atMostOnce bool
+
+	reportsCancellation bool
 }
 
 // NewTask declares a task of a kind. The task's name consists of letters, digits and underscores,
@@ -68,7 +70,7 @@ func NewTask[Q, A any](kind Name, name string) Task[Q, A] {
 // The options are [Named], [Timeout], [Attempts], [Backoff], [OnBehalfOf], and either [After] or [At], which
 // delay the first attempt. [Turn.Cancel] and [Turn.Delete] cancel a task, and so does starting a task or
 // sending a message under the same name. Canceling a task ends its context. The grain receives no
-// result from a canceled task.
+// result from a canceled task, unless the task has [Task.ReportsCancellation].
 //
 // A task counts as one of the grain's pending messages. Start fails the turn under the same
 // conditions as [WriteMethod.Send].
@@ -80,7 +82,7 @@ func (task Task[Q, A]) Start(t AnyTurn, in Q, options ...SendOption) {
 func (m *method) start(t AnyTurn, in unsafe.Pointer, rules taskRules, options []SendOption) {
 	message := kind.Message{
 		Key: t.Key(), Timeout: DefaultTaskTimeout.Milliseconds(), IdleTimeout: true,
-		NewWork: rules.newWork, AtMostOnce: rules.atMostOnce,
+		NewWork: rules.newWork, AtMostOnce: rules.atMostOnce, ReportsCancellation: rules.reportsCancellation,
 	}
 	err := rules.retries.apply(&message)
 	if err == nil {
@@ -99,6 +101,16 @@ func (m *method) start(t AnyTurn, in unsafe.Pointer, rules taskRules, options []
 // A limit of more than one attempt fails the turn that starts the task.
 func (task Task[Q, A]) AtMostOnce() Task[Q, A] {
 	task.atMostOnce = true
+	return task
+}
+
+// ReportsCancellation returns a copy of the task whose grain gets a [Result] even if the task is canceled, so that one handler
+// sees every end. Declare it with the mark "//quern:with ReportsCancellation()".
+//
+// The result arrives once, and only after a running attempt has returned or has been abandoned. Its error is CANCELED, whatever
+// the attempt has returned. A grain that is deleted or purged gets no result.
+func (task Task[Q, A]) ReportsCancellation() Task[Q, A] {
+	task.reportsCancellation = true
 	return task
 }
 
@@ -141,7 +153,8 @@ type Result[Q, A any] struct {
 	// Err is nil or a *failure.Error. Use errors.Is to test for a refusal that the task returned. If
 	// the task ran out of attempts, the reason is HANDLER_FAILED, or DEADLINE_EXCEEDED if the last
 	// attempt timed out. The reason is LIMIT if the reply could not be encoded, or if the reply or the
-	// refusal was too large. For OUTCOME_UNKNOWN, see [Task.AtMostOnce]. RetryAfter is the delay for which the last attempt has asked.
+	// refusal was too large. For OUTCOME_UNKNOWN, see [Task.AtMostOnce], and for CANCELED,
+	// [Task.ReportsCancellation]. RetryAfter is the delay for which the last attempt has asked.
 	Err error
 	// Excused is set if the attempt of a [Task.Supervised] task does not count as failed; see [Attempts].
 	Excused bool

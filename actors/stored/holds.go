@@ -210,6 +210,8 @@ func (p *Past) applyHeld(key string, inbox []*storev1.MessageRecord) []*storev1.
 				return false
 			case s.GetName() == "":
 				return s.GetCancel() && m.GetDueAtMs() != 0
+			case m.GetTask().GetReportsCancellation():
+				return false
 			default:
 				return m.GetName() == s.GetName() && (s.GetCancel() || m.GetDueAtMs() != 0)
 			}

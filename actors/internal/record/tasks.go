@@ -85,9 +85,16 @@ func HomeStore(task *storev1.TaskRecord) (id [16]byte) {
 	return id
 }
 
-// EndedTask returns the record of a task that has ended with a reply, or with an error unless that is nil.
+var errCanceled = failure.New(failure.Canceled, "the task was canceled")
+
+// EndedTask returns the record of a task that has ended with a reply, or with an error unless that is nil. If the task
+// has been canceled, it has that result instead.
 func EndedTask(task *storev1.TaskRecord, reply []byte, err *failure.Error) *storev1.TaskRecord {
 	ended := &storev1.TaskRecord{Attempt: task.GetAttempt(), Ended: true, Reply: reply, StoreId: task.GetStoreId(), AfterExpiry: task.GetAfterExpiry()}
+	ended.ReportsCancellation, ended.Canceled = task.GetReportsCancellation(), task.GetCanceled()
+	if task.GetCanceled() {
+		ended.Reply, err = nil, errCanceled
+	}
 	if err != nil {
 		ended.Error = StoredRefusal(KeptRefusal(err))
 		ended.FirstRetryMs = uint32(min(max(err.RetryAfter.Milliseconds(), 0), math.MaxUint32))
@@ -107,7 +114,7 @@ func MayHaveRun(m *storev1.MessageRecord, why string) *failure.Error {
 // EndCopiedTask ends the task in a copy of a message, if the copy must not run it. The original may still do so.
 func EndCopiedTask(m *storev1.MessageRecord) {
 	task := m.GetTask()
-	if task.GetAtMostOnce() == 0 {
+	if task.GetEnded() || (task.GetAtMostOnce() == 0 && !task.GetCanceled()) {
 		return
 	}
 	m.Task = EndedTask(task, nil, MayHaveRun(m, "its grain was exported"))

@@ -106,6 +106,9 @@ type taskLine struct {
 	RefusedWrite string `json:"refused_write,omitempty"`
 	AfterExpiry  bool   `json:"after_expiry,omitempty"`
 	IdleTimeout  bool   `json:"idle_timeout,omitempty"`
+
+	ReportsCancellation bool `json:"reports_cancellation,omitempty"`
+	Canceled            bool `json:"canceled,omitempty"` // an export has such a task only as its result
 }
 
 func (t *taskLine) record() *storev1.TaskRecord {
@@ -115,7 +118,7 @@ func (t *taskLine) record() *storev1.TaskRecord {
 	return &storev1.TaskRecord{
 		TimeoutMs: int64(t.TimeoutMs), MaxAttempts: uint32(t.MaxAttempts), Attempt: uint32(t.Attempt), Ended: t.Ended, Reply: t.Reply, Error: t.Error.record(), StoreId: t.StoreID,
 		FirstRetryMs: uint32(t.FirstRetryMs), LastRetryMs: uint32(t.LastRetryMs), Excused: t.Excused, RefusedWrite: t.RefusedWrite, AfterExpiry: t.AfterExpiry,
-		IdleTimeout: t.IdleTimeout,
+		IdleTimeout: t.IdleTimeout, ReportsCancellation: t.ReportsCancellation, Canceled: t.Canceled,
 	}
 }
 
@@ -163,7 +166,7 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 			one.Task = &taskLine{
 				number(t.GetTimeoutMs()), count(t.GetMaxAttempts()), count(t.GetAttempt()), t.GetEnded(), t.GetReply(), lineOf(t.GetError()), t.GetStoreId(),
 				count(t.GetFirstRetryMs()), count(t.GetLastRetryMs()), t.GetExcused(), t.GetRefusedWrite(), t.GetAfterExpiry(),
-				t.GetIdleTimeout(),
+				t.GetIdleTimeout(), t.GetReportsCancellation(), t.GetCanceled(),
 			}
 		}
 		if r := m.GetRepeat(); r != nil {
