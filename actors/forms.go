@@ -32,6 +32,10 @@ func (r *Runtime) mayStoreParcels() bool {
 	return last != nil && time.Since(*last) >= r.cfg.Dedup.Retention && r.useNewForms()
 }
 
+// fencesAllWrites reports whether every node checks the attempt of a task's write that has no idempotency key. Release 0.10.0
+// does not.
+func (r *Runtime) fencesAllWrites() bool { return r.cfg.Carrier == nil || storage.IsUpgraded(r.store) }
+
 // noteVersion records the time if the store is not upgraded.
 func (r *Runtime) noteVersion() {
 	if !storage.IsUpgraded(r.store) {

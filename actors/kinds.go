@@ -90,8 +90,7 @@ func (s *shard) isSwitch(c *call) bool {
 }
 
 // isRepeatable reports whether a command is harmless to run twice, as every read is. It then stores no result under
-// its idempotency key, so that a retry runs again. Only the calls of grains always store theirs, because a slow
-// handler, a task or a workflow relies on getting the same one.
+// its idempotency key, so that a retry runs again. For the exception, see callinfo.Info.NeedsResult.
 func (k *kindInfo) isRepeatable(command proto.Message) bool {
 	if !k.userCode {
 		return false

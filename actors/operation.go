@@ -175,7 +175,7 @@ func (r *Runtime) newCall(op *Operation) (*call, error) {
 	if index < 0 {
 		return r.fillUnserved(op)
 	}
-	if op.Session.ID == "" && op.IdempotencyKey == "" && op.Guard == nil && !op.Short && r.kinds[index].plain && !op.Info.IsResent() {
+	if op.Session.ID == "" && op.IdempotencyKey == "" && op.Guard == nil && !op.Short && r.kinds[index].plain && op.hasPlainCaller() {
 		c := r.pools.calls.get()
 		c.plain, c.userCode = true, r.kinds[index].userCode
 		c.kindIndex, c.readOnly = index, op.ReadOnly
@@ -189,6 +189,11 @@ func (r *Runtime) newCall(op *Operation) (*call, error) {
 	return r.fillRare(op, index)
 }
 
+// hasPlainCaller reports whether the operation's caller needs no check. A grain's write may come from a task, which is fenced.
+func (op *Operation) hasPlainCaller() bool {
+	return op.Info == nil || (!op.Info.Resent && (op.ReadOnly || !op.Info.FromGrain()))
+}
+
 // fillRare continues newCall for a call that is not plain.
 func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	if in, ok := op.Command.(*quernv1.HoldRequest); ok {
@@ -199,7 +204,7 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 		steps    []Step
 		decoding *lateDecoding
 	)
-	keyed := op.IdempotencyKey != "" && (op.Info.FromGrain() || !r.kinds[index].isRepeatable(op.Command))
+	keyed := op.IdempotencyKey != "" && (op.Info.NeedsResult() || !r.kinds[index].isRepeatable(op.Command))
 	if keyed || r.kinds[index].composer != nil {
 		var err error
 		if hash, steps, decoding, err = r.inspect(op, index); err != nil {

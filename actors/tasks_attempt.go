@@ -180,6 +180,7 @@ func (ts *tasks) claim(a *taskAttempt, g *grain, msg *message) {
 	run.Attempt = msg.GetTask().GetAttempt()
 	run.Cluster = record.HomeStore(msg.GetTask())
 	run.NewWork = msg.newWork
+	run.MayOmitKeys = s.rt.fencesAllWrites()
 	a.startedAs = msg.GetTask().GetAtMostOnce()
 	run.AtMostOnce = a.startedAs != 0
 	run.Log = s.rt.log

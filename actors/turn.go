@@ -54,6 +54,9 @@ func (s *shard) turn(g *grain, c *call, refusal error) {
 		if ended || !s.needsHandler(g, c) {
 			return
 		}
+		if c.info.FromGrain() && c.idempotencyKey == "" && err == nil { // needsHandler has checked a call with a key
+			err = s.tasks.checkCallers(g, c)
+		}
 		if c.guard != nil && err == nil {
 			err = s.guards.blameToken(s.effects.guard(s, g, c.guard))
 		}

@@ -17,8 +17,11 @@ import (
 // its refusal. A write through the invoker runs each time that it is made, unless it has its own idempotency
 // key. It does not count in the order of the other writes, and later attempts may omit it. A read through the invoker
 // always sees the present.
+//
+// Without its own idempotency key, a write stores no result if its method is [WriteMethod.Repeatable], or is an
+// ordinary method of the task's own grain. So a task can stream its output cheaply.
 func (t *TaskTurn) Afresh() handles.Invoker {
-	return afresh{calls: &t.innerCalls, to: t.attempt.Invoker, from: t, run: fmt.Sprint(t.ownID(), ".", t.Attempt())}
+	return afresh{calls: &t.innerCalls, to: t.attempt.Invoker, from: t, task: t, run: fmt.Sprint(t.ownID(), ".", t.Attempt())}
 }
 
 // Afresh is like [TaskTurn.Afresh], for the writes that each run of the handler must make again.
@@ -31,7 +34,8 @@ type afresh struct {
 	calls *innerCalls
 	to    handles.Invoker
 	from  signer
-	run   string // no other run has it
+	task  *TaskTurn // nil in a slow handler
+	run   string    // no other run has it
 }
 
 // Invoke implements [handles.Invoker].
@@ -41,8 +45,23 @@ func (a afresh) Invoke(ctx context.Context, op *handles.Operation) error {
 		w = &namedWrite{fresh: true}
 	} else if op.Method.Kind != handles.KindLock {
 		w = &namedWrite{idempotencyKey: fmt.Sprint(a.run, "+", a.calls.countFresh()), fresh: true, optional: true}
+		if q, ok := op.Request.(*callRequest); ok && op.IdempotencyKey == "" {
+			w.repeatable = q.of.repeatable
+			w.keyless = !w.repeatable && a.task != nil && a.task.needsNoKey(q)
+		}
 	}
 	return a.calls.invoke(ctx, a.to, a.from, op, w)
+}
+
+// needsNoKey reports whether a write through Afresh is as safe without an idempotency key. A node never resends a call without
+// a key that may have been applied. With a key it would, after the shard has moved or reloaded, but by then the grain
+// rejects the attempt. A handler that is slow or waits may be retried for other reasons.
+func (t *TaskTurn) needsNoKey(q *callRequest) bool {
+	if !t.attempt.MayOmitKeys || q.GetKey() != t.Key() || !t.machine.isNamed(q.of.kind) {
+		return false
+	}
+	h := t.machine.find(q.of.name)
+	return h != nil && h.slow == nil && !h.waits
 }
 
 // countFresh returns the number of the run's next write through afresh.

@@ -116,7 +116,7 @@ func (t *TaskTurn) Meta(key string) string { return t.own.Meta.Get(key) }
 func (t *innerCalls) prepare(ctx context.Context, run *kind.SlowRun, of, key string) context.Context {
 	t.run, t.own = run, run.Info.Copy()
 	t.own.Kind, t.own.Key = of, key
-	t.own.CallID = 0
+	t.own.CallID, t.own.Afresh = 0, false
 	t.own.Extend()
 	inherited := run.Info.Inherited()
 	if inherited == nil {

@@ -252,7 +252,15 @@ func (t *innerCalls) invokeSigned(ctx context.Context, to handles.Invoker, by *q
 	if !w.fresh {
 		signed.KeptFor = t.run.Message
 	}
-	undo := t.sign(by, &signed, w.idempotencyKey)
+	if w.repeatable {
+		signed.Info = new(op.Info.Copy())
+		signed.Info.Afresh = true
+	}
+	idempotencyKey := w.idempotencyKey
+	if w.keyless {
+		idempotencyKey = ""
+	}
+	undo := t.sign(by, &signed, idempotencyKey)
 	err := t.send(ctx, to, &signed)
 	op.Method, op.Origin = signed.Method, signed.Origin
 	if err == nil { // after an error the request may still be in use
@@ -312,6 +320,8 @@ type namedWrite struct {
 	idempotencyKey string
 	fresh          bool // no later run repeats the key
 	optional       bool // made through Afresh, so a later run may omit it
+	repeatable     bool // it is also for a repeatable method, which need not store its result
+	keyless        bool // it is sent without its key; see TaskTurn.needsNoKey
 	many           bool // a bulk write, of which some keys may have succeeded
 }
 

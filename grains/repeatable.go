@@ -27,8 +27,8 @@ import (
 // A test world repeats each call, and fails it if the repeat has an effect or an error. It also repeats
 // a call after the next one.
 //
-// Messages, transactions, and the calls of slow handlers, tasks and workflows still take effect exactly once. The
-// handler must not be slow, and must not wait. Repeatable changes the declaration for all copies of m, so call it where m
+// Messages, transactions, and the calls of slow handlers, tasks and workflows still take effect exactly once, except for those
+// through [TaskTurn.Afresh]. The handler must not be slow, and must not wait. Repeatable changes the declaration for all copies of m, so call it where m
 // is declared. It returns m.
 func (m WriteMethod[Q, A]) Repeatable() WriteMethod[Q, A] {
 	to := m.to
@@ -63,7 +63,7 @@ func (h *handler) checkRepeats() {
 // run is a handler.code.
 func (r *repeatChecker) run(s *state, t *Turn, in, room unsafe.Pointer) (unsafe.Pointer, error) {
 	request, err := r.request.append(nil, in, r.request.own())
-	if err != nil || t.turn.Message || t.info.FromGrain() {
+	if err != nil || t.turn.Message || t.info.NeedsResult() {
 		return r.code(s, t, in, room)
 	}
 	t.clock.readTimed = true // a repeat replaces its entries on purpose, and growsWithTime finds the keys that come from Now

@@ -176,6 +176,7 @@ type TaskTurn struct {
 	innerCalls
 
 	of      Name
+	machine *machine
 	attempt *kind.TaskRun
 	task    *boundTask // nil unless the attempt belongs to a piece of resumable work
 	work    string
@@ -296,7 +297,7 @@ type boundTask struct {
 	// Each machine has its own copy of the task, in which it sets these fields.
 	stored     string   // the name under which the kind is stored
 	dropped    []string // see Kind.Drops
-	program    []*Kind
+	machine    *machine
 	resumption *resumption // nil unless the task is resumable
 }
 
@@ -400,8 +401,8 @@ func (task *boundTask) beginPass(ctx context.Context, run *kind.TaskRun, q *comm
 	if in, as, err = task.decode(q, nil); err != nil {
 		return nil, nil, as, failure.New(failure.HandlerFailed, "%s", excerpt(err))
 	}
-	t = &TaskTurn{of: task.kind, attempt: run, ownsTime: task.supervised}
-	t.program = task.program
+	t = &TaskTurn{of: task.kind, machine: task.machine, attempt: run, ownsTime: task.supervised}
+	t.program = task.machine.program
 	t.Context = t.prepare(ctx, &run.SlowRun, run.Kind, run.Key)
 	if err := task.resume(t, in); err != nil {
 		return nil, nil, as, err
@@ -477,7 +478,7 @@ func (m *machine) addTask(task *boundTask, site string, report func(site, format
 	m.checkHandler(task.handler, site, report)
 	own := *task
 	own.stored, own.dropped = string(m.stored), m.dropped
-	own.program = m.program
+	own.machine = m
 	m.tasks = append(m.tasks, &own)
 }
 

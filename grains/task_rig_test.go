@@ -166,7 +166,7 @@ func (e *errands) forgetResults() {
 func (e *errands) Invoke(ctx context.Context, op *handles.Operation) error {
 	_, err := e.rt.Invoke(ctx, keyspace.Shard(op.Key, e.store.Info().Shards), &actors.Operation{
 		Kind: op.Kind(), Key: op.Key, Method: op.Method.Procedure, ReadOnly: !op.Method.Write,
-		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Command: op.Request, Reply: op.Reply,
+		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Info: op.Info, Command: op.Request, Reply: op.Reply,
 	})
 	return err
 }

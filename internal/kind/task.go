@@ -80,6 +80,8 @@ type TaskRun struct {
 	// another may follow.
 	AtMostOnce bool
 	Untried    atomic.Bool
+	// MayOmitKeys is set if the task's grain fences a write even if that has no idempotency key.
+	MayOmitKeys bool
 	// Began is when the attempt began, in Unix milliseconds on the shard's clock.
 	Began int64
 	// Cluster is the ID of the store in which the task was started.

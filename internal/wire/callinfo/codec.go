@@ -20,6 +20,7 @@ const (
 	fieldPermit       = 10
 	fieldRoute        = 11
 	fieldCallID       = 12
+	fieldAfresh       = 13
 
 	fieldName  = 1
 	fieldValue = 2
@@ -33,6 +34,7 @@ func (i *Info) Append(b []byte) []byte {
 	b = appendFlag(i.AppendStored(b), fieldPersonal, i.Personal)
 	b = appendFlag(b, fieldUnprivileged, i.Unprivileged)
 	b = appendFlag(b, fieldResent, i.Resent)
+	b = appendFlag(b, fieldAfresh, i.Afresh)
 	b = appendNumber(b, fieldCallID, i.CallID)
 	return appendNumber(appendText(b, fieldPermit, i.Permit), fieldRoute, i.Route)
 }
@@ -132,6 +134,8 @@ func decode(b []byte, extended bool) (*Info, *failure.Error) {
 			i.Unprivileged = n != 0
 		case fieldResent:
 			i.Resent = n != 0
+		case fieldAfresh:
+			i.Afresh = n != 0
 		case fieldRoute:
 			i.Route = n
 		case fieldCallID:

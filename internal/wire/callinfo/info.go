@@ -53,6 +53,8 @@ type Info struct {
 	// CallID is 0, or a random number that a route's write without an idempotency key shares with its retries. A slow
 	// handler derives its ID from it, so that a retry replays the handler's writes. It stores no result, and is not inherited.
 	CallID uint64
+	// Afresh is set if the calling grain will not repeat the write in a later run; see [Info.NeedsResult].
+	Afresh bool
 	// extended is set by Extend.
 	extended bool
 
@@ -227,6 +229,10 @@ func (i *Info) RouteOf(idempotencyKey string) uint64 {
 
 // FromGrain reports whether a grain makes the call.
 func (i *Info) FromGrain() bool { return i != nil && i.Kind != "" }
+
+// NeedsResult reports whether the result of a write must be stored even if its method is repeatable, because a later run
+// of a slow handler or a task relies on getting the same one.
+func (i *Info) NeedsResult() bool { return i.FromGrain() && !i.Afresh }
 
 // HasPermit reports whether the field Permit is set.
 func (i *Info) HasPermit() bool { return i != nil && i.Permit != "" }

@@ -25,6 +25,8 @@ func TestAgainstMapAndProto(t *testing.T) {
 		info.Personal, info.Unprivileged = r.IntN(2) == 0, r.IntN(2) == 0
 		info.Resent = r.IntN(2) == 0
 		want.Resent = info.Resent
+		info.Afresh = r.IntN(2) == 0
+		want.Afresh = info.Afresh
 		info.CallID = r.Uint64()
 		want.CallId = info.CallID
 		want.Personal, want.Unprivileged = info.Personal, info.Unprivileged
