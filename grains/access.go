@@ -153,6 +153,7 @@ func (v *View) use(c *collection, mayMiss bool) bool {
 	case mayMiss && a.cold:
 		return a.check(kind.ErrMiss)
 	default:
+		v.info.NoteRead(c.Name)
 		return a.check(nil)
 	}
 }

@@ -17,7 +17,8 @@ import (
 )
 
 // Watch yields the method's current reply, and then a new reply whenever a durable change to the
-// grain alters it. A slow range loop skips replies, but always gets the latest one. Watchers with
+// grain alters it. The handler runs again only if the state has changed, or a collection that it has read.
+// A slow range loop skips replies, but always gets the latest one. Watchers with
 // equal requests share one run of the handler. If the handler uses [View.Caller] or [View.Meta], only
 // watchers with equal callers and metadata share a run. The passing of time is not a change, so the
 // handler should not depend on [View.Now].

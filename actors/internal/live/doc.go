@@ -28,6 +28,12 @@
 // A topic outlives its last poll for a moment, so that no read is needed if a client polls again
 // with the version of its last reply.
 //
+// # Sparing reads
+//
+// A read notes the collections that its handler has used, and a topic the version at which each collection has last changed.
+// If neither these nor the state have changed, and all polls have that read's reply, the next read is not run. Its polls
+// only take the new version. That does not apply to query methods.
+//
 // # Pacing
 //
 // The turn that changes a grain does a constant amount of work here. Reads queue in the shard like

@@ -1,6 +1,7 @@
 package live
 
 import (
+	"bytes"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -56,6 +57,9 @@ type topic struct {
 	used   bool
 	// personal lists the methods whose handlers have read the caller or the metadata.
 	personal []string
+	changes  changes
+	// bases holds the bases of some queries whose watchers have got a reply, and are about to poll again.
+	bases map[queryKey]*basis
 }
 
 type queryKey struct {
@@ -86,6 +90,9 @@ type query struct {
 	joined bool
 	// resumed is set once the query has had a poll with a reply.
 	resumed bool
+	// digest, unless it is empty, is the digest of all polls in the two lists.
+	digest []byte
+	basis  *basis // of the latest read; may be nil
 }
 
 // Poll is a poll that has been submitted.
@@ -219,6 +226,18 @@ func (tb *Table) Changed(kind, key string) {
 	tb.startReads()
 }
 
+// ChangedCollections is like Changed for a turn that has changed only the named collections.
+func (tb *Table) ChangedCollections(kind, key string, names []string) {
+	tb.mu.Lock()
+	for _, followers := range [...]bool{true, false} {
+		if t := tb.topics[topicKey{kind, key, followers}]; t != nil {
+			tb.advance(t)
+			t.changes.note(names, t.version)
+		}
+	}
+	tb.startReads()
+}
+
 // ChangedUnstored is like Changed for the fields of a state that are not stored. Those do not concern followers.
 func (tb *Table) ChangedUnstored(kind, key string) {
 	tb.mu.Lock()
@@ -242,7 +261,14 @@ func (tb *Table) ChangedAll() {
 	tb.startReads()
 }
 
+// change records a change that concerns all queries of a topic.
 func (tb *Table) change(t *topic) {
+	tb.advance(t)
+	t.changes.whole, t.bases = t.version, nil
+}
+
+// advance gives a topic a new version.
+func (tb *Table) advance(t *topic) {
 	tb.version++
 	t.version = tb.version
 	t.due.takeAll(&t.idle)
@@ -283,7 +309,7 @@ func (tb *Table) queryOf(key queryKey) *query {
 	if q := tb.queries[key]; q != nil {
 		return q
 	}
-	q := &query{queryKey: key}
+	q := &query{queryKey: key, basis: key.topic.takeBasis(key)}
 	q.link.init(q)
 	q.current.init(nil)
 	q.stale.init(nil)
@@ -304,6 +330,11 @@ func (q *query) refresh() {
 func (q *query) add(p *Poll) {
 	q.refresh()
 	p.query = q
+	if q.current.alone() && q.stale.alone() {
+		q.digest = p.digest
+	} else if !bytes.Equal(p.digest, q.digest) {
+		q.digest = nil
+	}
 	q.joined = q.joined || len(p.digest) == 0
 	q.resumed = q.resumed || len(p.digest) > 0
 	if p.version == q.version {
@@ -332,6 +363,7 @@ func (tb *Table) place(q *query) {
 	default:
 		q.link.leave()
 		delete(tb.queries, q.queryKey)
+		t.keepBasis(q)
 		t.queries--
 		if t.queries == 0 {
 			tb.expireLater(t)

@@ -20,6 +20,9 @@ type Read struct {
 	Info *callinfo.Info
 	// observed is set if the query is shared and the handler has read the caller or the metadata.
 	observed atomic.Bool
+	reads    callinfo.Reads
+	// reused, unless it is nil, is the basis of a reply that still holds. The read is then not run.
+	reused *basis
 
 	// These fields are only for a query method, whose read waits in Queries instead of counting toward a load.
 	queries *Queries
@@ -52,7 +55,12 @@ func (tb *Table) startReads() {
 			r.queries = qs
 			qs.busy.Add(1)
 			tb.hub.replying.Go(r.handOver)
+		} else if r.query.isUpToDate() {
+			r.reused = r.query.basis
+			tb.charge(t, replyCost)
+			tb.hub.replying.Go(func() { r.distribute(0, nil) })
 		} else {
+			r.Info = r.Info.Reading(&r.reads)
 			started = append(started, r)
 		}
 	}
@@ -162,7 +170,11 @@ const distributeBatch = 128
 func (r *Read) distribute(epoch uint64, err error) {
 	tb, q := r.table, r.query
 	reply := r.Reply.GetReply()
-	digest := invoke.PollDigest(reply)
+	b := r.reused
+	if b == nil {
+		b = &basis{version: r.version, collections: r.reads.Names(), digest: invoke.PollDigest(reply)}
+	}
+	digest := b.digest
 	answered, total := make([]*Poll, 0, distributeBatch), 0
 	personal := r.observed.Load()
 	if pause := r.repeatAfter.Swap(0); pause != 0 && err != nil && !personal {
@@ -193,6 +205,10 @@ func (r *Read) distribute(epoch uint64, err error) {
 		}
 		total += len(answered)
 		if last = r.polls.alone(); last && tb.closed == nil {
+			q.basis = nil
+			if err == nil && !personal && r.queries == nil {
+				q.basis = b
+			}
 			r.end(total)
 		}
 		tb.startReads()

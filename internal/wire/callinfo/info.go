@@ -62,6 +62,8 @@ type Info struct {
 	invalid *failure.Error
 	// observed, if not nil, is set by Observe.
 	observed *atomic.Bool
+	// reads, if not nil, collects the collections that the handler uses; see NoteRead.
+	reads *Reads
 	// writes, if not nil, counts the writes that may have been applied; see CountWrites.
 	writes *writeCount
 }
