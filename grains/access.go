@@ -218,14 +218,19 @@ func (v *View) unreadable(c *collection, key []byte, err error) {
 
 // errUnreadable returns the failure for an entry that cannot be decoded.
 func (v *View) errUnreadable(c *collection, key []byte, err error) error {
+	return c.errUnreadable(v.of, v.key, key, err)
+}
+
+// errUnreadable is like View.errUnreadable, for the grain with the given kind and key.
+func (c *collection) errUnreadable(of, grain string, key []byte, err error) error {
 	name, wrong := c.KeyType.ToJSON(key)
 	if wrong != nil {
 		name = fmt.Appendf(nil, "0x%x", key)
 	}
 	if e, ok := err.(*failure.Error); ok && isTooNew(e) {
-		return failure.New(e.Reason, "entry %s of %s in %s/%s %s", name, c.Name, v.of, v.key, e.Message)
+		return failure.New(e.Reason, "entry %s of %s in %s/%s %s", name, c.Name, of, grain, e.Message)
 	}
-	return failure.Wrap(kind.ErrUnreadable, failure.Internal, "entry %s of %s in %s/%s cannot be read: %s", name, c.Name, v.of, v.key, excerpt(err))
+	return failure.Wrap(kind.ErrUnreadable, failure.Internal, "entry %s of %s in %s/%s cannot be read: %s", name, c.Name, of, grain, excerpt(err))
 }
 
 // try calls the given function, which runs an ordinary handler, and returns the handler's

@@ -168,8 +168,8 @@ func (c *collection) checkFollowed(version uint32) error {
 // errLoopEnded ends a watcher or a follower whose caller has stopped iterating.
 var errLoopEnded = errors.New("grains: the caller stopped iterating")
 
-// yielding returns an iterator over the values that the given function emits. The error that the
-// function returns is the iterator's last element.
+// yielding returns an iterator over the values that the given function emits. If the function
+// returns an error, that is the iterator's last element.
 func yielding[T any](run func(emit func(T) error) error) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		err := run(func(value T) error {
@@ -178,7 +178,7 @@ func yielding[T any](run func(emit func(T) error) error) iter.Seq2[T, error] {
 			}
 			return nil
 		})
-		if !errors.Is(err, errLoopEnded) {
+		if err != nil && !errors.Is(err, errLoopEnded) {
 			var none T
 			yield(none, err)
 		}

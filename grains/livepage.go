@@ -20,6 +20,10 @@ func (m *machine) pageHandler() *handler {
 	return &handler{
 		method: &method{kind: m.name, name: invoke.GrainFollow},
 		encoded: func(_ *state, t *Turn, q *command, a *answer) (err error) {
+			if scan, ok := feedpage.ParseScan(q.GetRequest()); ok {
+				a.Reply, err = m.scanPage(&t.View, scan)
+				return err
+			}
 			in, ok := feedpage.ParseRequest(q.GetRequest())
 			if !ok {
 				return failure.New(failure.InvalidCursor, "the request of %s/%s is malformed", m.name, invoke.GrainFollow)

@@ -17,6 +17,8 @@
 //
 // In the same way, a poll can ask for the version of the values, and the grain's node then puts the
 // byte 4 before everything else. A page with entries then follows the byte 4 and the version.
+//
+// A request that begins with the byte 5 is a [Scan].
 package feedpage
 
 import (

@@ -152,7 +152,7 @@ const (
 )
 
 // GrainFollow is a built-in method that reads a page of a public feed. Every user-defined kind has
-// this method. [FollowFeed] calls it.
+// this method. [FollowFeed] calls it. A task also reads its own grain's collections with it.
 const GrainFollow = "$follow"
 
 // The methods that carry queries. Their operations have no Key, and any node can answer them.
