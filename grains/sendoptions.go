@@ -8,6 +8,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/schedule"
 )
@@ -83,10 +84,22 @@ func Every(d time.Duration) SendOption { return SendOption{is: optionEvery, dura
 
 // Cron is like [Every], but takes the times of the ticks from a cron expression with five fields,
 // such as "30 2 * * MON-FRI", in the given time zone. With [After] or [At], the first tick is the
-// first match at or after the time that the option sets. An invalid expression fails the turn.
+// first match at or after the time that the option sets. An invalid expression fails the turn with INVALID_FIELD.
 func Cron(spec string, zone *time.Location) SendOption {
 	return SendOption{is: optionCron, text: spec, zone: zone}
 }
+
+// CheckCron returns an INVALID_FIELD error if [Cron] would not accept its arguments. A handler that has no caller can
+// use it to avoid a turn that would fail in every retry.
+func CheckCron(spec string, zone *time.Location) error {
+	if _, err := schedule.Cron(spec, zone); err != nil {
+		return failure.New(failure.InvalidField, "%v", err)
+	}
+	return nil
+}
+
+// invalidSchedule is the error of a cron expression. Unlike the other options, those are often typed by a program's users.
+type invalidSchedule struct{ error }
 
 // isUnset reports whether a time is the zero time of Go or of protobuf, or an earlier one that was computed from it.
 func isUnset(at time.Time) bool { return at.Unix() <= 0 }
@@ -140,7 +153,9 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 				return errors.New("more than one Every or Cron option was given")
 			}
 			if cron = o.is == optionCron; cron {
-				ticks, err = schedule.Cron(o.text, o.zone)
+				if ticks, err = schedule.Cron(o.text, o.zone); err != nil {
+					return invalidSchedule{err}
+				}
 			} else {
 				ticks, err = schedule.Every(o.duration)
 			}

@@ -589,8 +589,12 @@ func TestInvalidBackgroundWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newErrands(t, actors.Config{}, rows)
 		for want := range rows {
-			if _, err := act.Call(t.Context(), e, "k", want); !errors.Is(err, failure.HandlerFailed) || !strings.Contains(err.Error(), want) {
-				t.Errorf("got %v, want HANDLER_FAILED with %q", err, want)
+			reason := failure.HandlerFailed
+			if want == "61 * * * *" || want == "time zone" { // the arguments of Cron
+				reason = failure.InvalidField
+			}
+			if _, err := act.Call(t.Context(), e, "k", want); !errors.Is(err, reason) || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %v with %q", err, reason, want)
 			}
 		}
 		e.wantNoRecords()
