@@ -152,7 +152,7 @@ type Result[Q, A any] struct {
 	Reply A
 	// Err is nil or a *failure.Error. Use errors.Is to test for a refusal that the task returned. If
 	// the task ran out of attempts, the reason is HANDLER_FAILED, or DEADLINE_EXCEEDED if the last
-	// attempt timed out. The reason is LIMIT if the reply could not be encoded, or if the reply or the
+	// attempt timed out. It is also HANDLER_FAILED if the reply could not be encoded, and LIMIT if the reply or the
 	// refusal was too large. For OUTCOME_UNKNOWN, see [Task.AtMostOnce], and for CANCELED,
 	// [Task.ReportsCancellation]. RetryAfter is the delay for which the last attempt has asked.
 	Err error
@@ -389,7 +389,7 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 	reply, err := m.reply.append(kind.AppendVersion(nil, m.replies.version), out, as)
 	switch {
 	case err != nil:
-		return nil, failure.New(failure.Limit, "cannot encode the reply of the task %s: %v", m, err)
+		return nil, tag.Wrote.On(failure.Wrap(kind.ErrUnencodable, failure.HandlerFailed, "the task %s has succeeded, but its reply cannot be encoded: %v", m, err))
 	case len(reply) > MaxTaskReplyBytes:
 		return nil, failure.New(failure.Limit, "the reply of the task %s is too large: %d bytes, limit %d; %s", m, len(reply), MaxTaskReplyBytes, kind.EncodedSizes)
 	}

@@ -92,7 +92,7 @@ func TestTaskFailures(t *testing.T) {
 		"inner LIMIT":     {func() (string, error) { return "", failure.New(failure.Limit, "inner") }, 3, "HANDLER_FAILED"},
 		"refusal":         {func() (string, error) { return "", errClosedToday }, 1, "CLOSED_TODAY"},
 		"large reply":     {func() (string, error) { return strings.Repeat("x", grains.MaxTaskReplyBytes), nil }, 1, "LIMIT"},
-		"invalid reply":   {func() (string, error) { return "\xff", nil }, 1, "LIMIT"},
+		"invalid reply":   {func() (string, error) { return "\xff", nil }, 1, "HANDLER_FAILED"},
 	} {
 		bubble.Subtest(t, name, func(t *testing.T) {
 			e := newErrands(t, actors.Config{}, steps{"start": starts("in", grains.Attempts(3))})

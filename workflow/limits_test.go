@@ -41,7 +41,7 @@ func TestLargeValues(t *testing.T) {
 		_, request := refund.Do(w, tooLarge)
 		_, result := pad.Do(w.Scope("large"), 2<<20)
 		_, invalid := pad.Do(w.Scope("invalid"), -1)
-		w.Report(fmt.Sprint(errors.Is(request, failure.Limit), errors.Is(result, failure.Limit), errors.Is(invalid, failure.Limit)))
+		w.Report(fmt.Sprint(errors.Is(request, failure.Limit), errors.Is(result, failure.Limit), errors.Is(invalid, failure.HandlerFailed)))
 		for i := range 5 {
 			if out, err := pad.Do(w.Scope(i), limit); len(out) != limit {
 				return "", err

@@ -40,7 +40,7 @@ type Tasker interface {
 // Task is work that a grain starts, and that runs off the shard without access to the grain's state.
 type Task interface {
 	// Run runs one attempt, and returns the encoded reply. The error is either ErrInterrupted or a
-	// *failure.Error. The reasons REFUSED and LIMIT end the task. Any other reason fails only the
+	// *failure.Error. The reasons REFUSED and LIMIT end the task, as does [ErrUnencodable]. Any other error fails only the
 	// attempt, and its RetryAfter is the least delay before the next one. Run may be called concurrently.
 	Run(ctx context.Context, run *TaskRun) (reply []byte, err error)
 	// Versions returns the current versions of the request and the reply; see [AppendVersion].
@@ -51,6 +51,9 @@ type Task interface {
 
 // ErrLater is the cause of the error of an attempt that has not failed, but wants another after its RetryAfter.
 var ErrLater = errors.New("kind: the attempt has asked to be repeated later")
+
+// ErrUnencodable is the cause of the error of an attempt that has succeeded, but whose reply cannot be encoded. It ends the task.
+var ErrUnencodable = errors.New("kind: the reply cannot be encoded")
 
 // RefusedWrite is the cause of the error of an attempt that has ended because its last write was refused. The
 // value names that write.
