@@ -108,7 +108,7 @@ const (
 	// after [Error.RetryAfter].
 	IndexNotReady
 	// Purged means that the call is a retry whose stored result has been erased. The call did not run
-	// again, but it may have been applied the first time. Do not retry it.
+	// again, but it may have been applied the first time. Do not retry it. A purge also ends its grain's followers with this reason.
 	Purged
 	// ReadOnly means that an operator has made the cluster read-only. Retry after [Error.RetryAfter].
 	ReadOnly

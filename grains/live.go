@@ -80,6 +80,7 @@ func (f Feed[V]) Public() Feed[V] {
 //   - CURSOR_AHEAD: after is greater than [Feed.Last], or a restore or an import has undone entries
 //     that the loop has passed. To notice this between two loops as well, use [Feed.Resume].
 //   - INVALID_FIELD: the node has another version of the values, and f has no upgrade from it.
+//   - PURGED: the grain was purged while the loop was connected.
 //   - NOT_PUBLIC: the node's declaration of the feed lacks [Feed.Public].
 //   - TOO_MANY_FOLLOWERS: the node has reached its limit. Only a new follower is refused.
 func (f Feed[V]) Follow(ctx context.Context, to handles.Invoker, key string, after uint64) iter.Seq2[Entry[V], error] {

@@ -1,12 +1,14 @@
 package grains_test
 
 import (
+	"errors"
 	"slices"
 	"strconv"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/testnode"
@@ -65,6 +67,44 @@ func TestWatchRunsOnlyAfterChangesToWhatItHasRead(t *testing.T) {
 			l.mu.Lock()
 			if !slices.Equal(l.seen, want) {
 				t.Errorf("a watcher has seen %v, want %v", l.seen, want)
+			}
+			l.mu.Unlock()
+		}
+	})
+}
+
+func TestPurgeEndsFollowers(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
+		say, events := grains.Write[string, int]("Chat", "Say"), grains.NewFeed[string]("Chat", "events").Public()
+		n.Deploy(grains.New("Chat", grains.OnWrite(say, func(_ *int, t *grains.Turn, text string) (int, error) {
+			if text == "purge" {
+				t.Purge()
+			} else {
+				events.Append(t, text)
+			}
+			return 0, nil
+		})).Keeps(events))
+		says := func(text string) {
+			if _, err := say.Call(t.Context(), n, "k", text); err != nil {
+				t.Fatal(err)
+			}
+			bubble.Pass(100 * time.Millisecond)
+		}
+		text := func(e grains.Entry[string]) string { return e.Value }
+		says("secret")
+		waiting := listen(events.Follow(t.Context(), n, "k", 0), text)
+		resume := make(chan struct{})
+		busy := listen(events.Follow(t.Context(), n, "k", 0), func(grains.Entry[string]) string { <-resume; return "" })
+		bubble.Pass(time.Second)
+		says("purge")
+		close(resume)
+		later := listen(events.Follow(t.Context(), n, "k", 0), text)
+		says("new")
+		for l, want := range map[*listener]error{waiting: failure.Purged, busy: failure.Purged, later: nil} {
+			l.mu.Lock()
+			if !errors.Is(l.err, want) || (want == nil && !slices.Equal(l.seen, []string{"new"})) {
+				t.Errorf("a follower has seen %q and %v, want %v", l.seen, l.err, want)
 			}
 			l.mu.Unlock()
 		}

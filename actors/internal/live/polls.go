@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/values/feedpage"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
@@ -58,6 +59,8 @@ type topic struct {
 	// personal lists the methods whose handlers have read the caller or the metadata.
 	personal []string
 	changes  changes
+	// first is the topic's first version, and purged its version after the latest purge of the grain, or 0.
+	first, purged uint64
 	// bases holds the bases of some queries whose watchers have got a reply, and are about to poll again.
 	bases map[queryKey]*basis
 }
@@ -146,16 +149,25 @@ func (tb *Table) Submit(kind string, info *callinfo.Info, in *quernv1.GrainServi
 		request = feedpage.AskingVersion(request)
 	}
 	tb.mu.Lock()
-	if err := tb.closed; err != nil {
+	at := topicKey{kind, in.GetKey(), follower}
+	if err := tb.refusal(at, p); err != nil {
 		tb.mu.Unlock()
 		p.complete(0, err)
 		return nil
 	}
 	p.timeout = time.AfterFunc(wait, p.expire)
-	t := tb.topicOf(topicKey{kind, in.GetKey(), follower})
+	t := tb.topicOf(at)
 	tb.join(p, queryKey{topic: t, method: in.GetMethod(), request: string(request), encoding: in.GetEncoding(), strict: in.GetStrict()})
 	tb.startReads()
 	return p
+}
+
+// refusal returns the error for a poll that must not join its topic, or nil.
+func (tb *Table) refusal(at topicKey, p *Poll) error {
+	if t := tb.topics[at]; t != nil && t.first <= p.version && p.version < t.purged { // the purge came between two polls
+		return errPurged
+	}
+	return tb.closed
 }
 
 // Cancel fails the poll with err, unless the poll has already been completed. p may be nil.
@@ -247,6 +259,47 @@ func (tb *Table) ChangedUnstored(kind, key string) {
 	tb.startReads()
 }
 
+var errPurged = failure.New(failure.Purged, "the grain has been purged; discard the entries that you have")
+
+// Purged ends the followers of a grain whose purge is durable. Unlike a watcher, a follower that is up to date would notice nothing.
+func (tb *Table) Purged(kind, key string) {
+	var ended []*Poll
+	tb.mu.Lock()
+	if t := tb.topics[topicKey{kind, key, true}]; t != nil {
+		tb.change(t)
+		t.purged = t.version
+		for _, q := range tb.queries {
+			if q.topic == t {
+				ended = q.removePolls(ended)
+				tb.place(q)
+			}
+		}
+	}
+	if len(ended) > 0 { // the caller is a turn
+		tb.hub.replying.Go(func() { completeAll(ended, errPurged) })
+	}
+	tb.startReads()
+}
+
+// removePolls removes all polls of a query, and appends them to a list.
+func (q *query) removePolls(removed []*Poll) []*Poll {
+	q.stale.takeAll(&q.current)
+	if q.read != nil {
+		q.stale.takeAll(&q.read.polls)
+	}
+	for p := q.stale.first(); p != nil; p = q.stale.first() {
+		p.remove()
+		removed = append(removed, p)
+	}
+	return removed
+}
+
+func completeAll(polls []*Poll, err error) {
+	for _, p := range polls {
+		p.complete(0, err)
+	}
+}
+
 // InUse reports whether any grain of the shard has a topic. If none has, a turn need not call
 // Changed.
 func (tb *Table) InUse() bool { return tb.inUse.Load() }
@@ -289,6 +342,7 @@ func (tb *Table) topicOf(key topicKey) *topic {
 	t.due.init(nil)
 	t.idle.init(nil)
 	tb.change(t)
+	t.first = t.version
 	tb.topics[key] = t
 	return t
 }
@@ -413,28 +467,16 @@ func (tb *Table) clear() {
 
 // close fails all polls with err, including those that arrive later.
 func (tb *Table) close(err error) {
-	var all link[Poll]
-	all.init(nil)
+	var ended []*Poll
 	tb.mu.Lock()
 	tb.closed = err
 	for _, q := range tb.queries {
-		all.takeAll(&q.current)
-		all.takeAll(&q.stale)
-		if q.read != nil {
-			all.takeAll(&q.read.polls)
-		}
-	}
-	var ended []*Poll
-	for p := all.first(); p != nil; p = all.first() {
-		p.remove()
-		ended = append(ended, p)
+		ended = q.removePolls(ended)
 	}
 	for _, t := range tb.topics {
 		t.stop()
 	}
 	tb.clear()
 	tb.mu.Unlock()
-	for _, p := range ended {
-		p.complete(0, err)
-	}
+	completeAll(ended, err)
 }
