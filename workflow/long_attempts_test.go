@@ -139,3 +139,21 @@ func TestStepsAndJobsRunAtMostOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestQueueRefusesALimitThatItCannotReach(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
+		calls, many := workflow.NewQueue[int, int]("Calls"), workflow.Limit{Running: 501}
+		function := func(*workflow.Attempt, int) (int, error) { return 0, nil }
+		for _, limits := range []workflow.Limits{{Total: many}, {Group: many}} {
+			if err := n.TryDeploy(calls.Kind(limits, function)); err == nil || !strings.Contains(err.Error(), "501, limit 500") {
+				t.Errorf("with the limits %+v, the start got %v", limits, err)
+			}
+		}
+		n.Deploy(calls.Kind(workflow.Limits{Total: workflow.Limit{Running: 500}}, function))
+		if _, err := calls.SetLimit.Call(t.Context(), n, "q", workflow.Override{Limit: &many}); !errors.Is(err, workflow.Invalid) {
+			t.Errorf("SetLimit got %v", err)
+		}
+		n.Deploy(calls.Kind(workflow.Limits{Total: many}, nil))
+	})
+}

@@ -13,8 +13,11 @@ const (
 	longestPace = 365 * 24 * time.Hour
 )
 
-func (l Limit) check() error {
+// checkLimit returns an error unless the queue can keep a limit.
+func (k *queueKind) checkLimit(l Limit) error {
 	switch {
+	case l.Running > jobTasks && k.function != nil:
+		return fmt.Errorf("too many running jobs for a queue with a function: %d, limit %d; use several keys, or workers", l.Running, jobTasks)
 	case l.Running < 0 || l.Starts < 0 || l.Per < 0:
 		return fmt.Errorf("invalid limit %+v: no field may be negative", l)
 	case l.Starts > 0 && (l.Per < time.Millisecond || l.Per > longestPace):

@@ -109,7 +109,7 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 	}
 	k.defaultTimeout = k.limits.Retries.Timeout == 0
 	k.limits.Retries, wrong = k.limits.Retries.WithDefaults()
-	wrong = errors.Join(unused, wrong, k.limits.Total.check(), k.limits.Group.check())
+	wrong = errors.Join(unused, wrong, k.checkLimit(k.limits.Total), k.checkLimit(k.limits.Group))
 	if wrong != nil {
 		_, file, line, _ := runtime.Caller(2) // has called Kind or KindFor
 		if path.Base(file) == "quern_gen.go" {

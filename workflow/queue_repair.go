@@ -94,7 +94,7 @@ func (q *queueTurn) pause(paused bool) error {
 
 func (q *queueTurn) setLimit(o Override) error {
 	if o.Limit != nil {
-		if err := o.Limit.check(); err != nil {
+		if err := q.checkLimit(*o.Limit); err != nil {
 			return Invalid.Refuse("%v", err)
 		}
 		o.Limit = new(*o.Limit) // the request belongs to the caller
