@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -19,6 +20,7 @@ type Watches struct {
 	limit, perConn int
 	full           *failure.Error   // rejects the watches beyond limit
 	Warnings       listen.RateLimit // limits warnings about watches that cannot be served
+	refusals       listen.RateLimit // limits warnings about the limits above
 
 	mu     sync.Mutex // guards the fields below
 	open   map[*openWatch]struct{}
@@ -152,6 +154,9 @@ func (e *Endpoint) RunWatch(ctx context.Context, conn string, in proto.Message, 
 		open.conn, open.claimed = clientOf(ctx, conn)
 	}
 	if refused := e.control.Watches.enter(open); refused != nil {
+		if refused.Reason != failure.Stopping && e.control.Watches.refusals.Allow() {
+			e.control.Log.WarnContext(ctx, "refused a watch or a feed", slog.Any("err", refused))
+		}
 		return e.Refuse(ctx, refused)
 	}
 	defer e.control.Watches.leave(open)

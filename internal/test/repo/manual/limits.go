@@ -101,6 +101,7 @@ var limitSections = []struct {
 	{"Watchers and followers", []bound{
 		{"followers and watchers of your own kinds per node (`--max-followers`); fewer below 2 GiB of memory", "actors", "defaultFollowerLimit", count, "`TOO_MANY_FOLLOWERS`"},
 		{"watches and feeds of one JavaScript client", "server/internal/web", "maxViews", count, "`LIMIT`"},
+		{"watches and feeds of one user, or other [client from the web](web.md), per node", "server/internal/admit", "maxClientWatches", count, "`TOO_MANY_FOLLOWERS`"},
 		{"request of a watched method", "actors/internal/live", "MaxRequestBytes", size, "`LIMIT`"},
 		{"followers and watchers per connection of a Go client", "server/internal/stream", "streamPolls", count, "`TOO_MANY_FOLLOWERS`"},
 		{"followers and watchers per node that use unary calls", "server/internal/admit", "unaryPolls", count, "`TOO_MANY_FOLLOWERS`"},
