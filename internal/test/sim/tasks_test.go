@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 // tasks is the workload for tasks and periodic reminders. Every task that is not canceled must
 // end exactly once, with the right result. A task must keep its ID, and must not repeat an attempt
 // number. A grain must see neither the writes nor the results of canceled or superseded attempts.
+// A task that asks for it must not run twice, and must report its cancellation exactly once.
 // The ticks of a periodic reminder must keep their phase, and must never be early or repeated.
 // They must stop when the reminder is canceled.
 type tasks struct {
@@ -34,6 +36,8 @@ const (
 type choreList struct {
 	// The tasks that have neither ended nor been canceled, by name.
 	Open map[string]choreReport
+	// The IDs of the canceled tasks that have yet to report that.
+	Owed []int
 	// The first field is the order ID of the periodic reminder that is allowed to run, or zero.
 	// The second is the number of ticks that remain. The third is the time of the reminder's last
 	// tick, in Unix milliseconds.
@@ -49,6 +53,10 @@ type choreOrder struct {
 	Takes               time.Duration // the duration of an attempt, or the period of a reminder
 	Deaf, Refuses       bool          // a deaf task ignores its context
 }
+
+// The ID of an order selects the options of its task.
+func runsOnce(id int) bool            { return id%5 == 0 }
+func reportsCancellation(id int) bool { return id%3 == 0 }
 
 // choreReport identifies an attempt.
 type choreReport struct {
@@ -83,12 +91,28 @@ func (l *choreList) start(t *grains.Turn, o choreOrder) {
 	if l.Open == nil {
 		l.Open = make(map[string]choreReport)
 	}
+	l.forget(o.Name)
 	l.Open[o.Name] = choreReport{Name: o.Name, ID: o.ID}
-	doChore.Start(t, o, grains.Named(o.Name), grains.Attempts(o.Attempts))
+	task := doChore
+	if runsOnce(o.ID) {
+		task, o.Attempts = task.AtMostOnce(), 1
+	}
+	if reportsCancellation(o.ID) {
+		task = task.ReportsCancellation()
+	}
+	task.Start(t, o, grains.Named(o.Name), grains.Attempts(o.Attempts))
+}
+
+// forget records that the turn cancels the task with the given name, if there is one.
+func (l *choreList) forget(name string) {
+	if open, ok := l.Open[name]; ok && reportsCancellation(open.ID) {
+		l.Owed = append(l.Owed, open.ID)
+	}
+	delete(l.Open, name)
 }
 
 func (l *choreList) cancel(t *grains.Turn, o choreOrder) {
-	delete(l.Open, o.Name)
+	l.forget(o.Name)
 	t.Cancel(o.Name)
 	if o.ID%4 == 0 {
 		l.Armed = 0
@@ -106,15 +130,12 @@ func (c *tasks) attempt(t *grains.TaskTurn, o choreOrder) (choreReport, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.Takes+5*time.Second)
 	defer cancel()
-	send := func(step int) {
-		_, _ = reportChore.IdempotencyKey(fmt.Sprint(t.ID(), "-", t.Attempt(), "-", step)).Call(ctx, t.Afresh(), t.Key(), report)
-	}
-	send(1)
+	_, _ = reportChore.IdempotencyKey(fmt.Sprint(t.ID(), "-", t.Attempt())).Call(ctx, t.Afresh(), t.Key(), report)
 	select {
 	case <-time.After(o.Takes):
 	case <-ctx.Done():
 	}
-	send(2)
+	_, _ = reportChore.Call(ctx, t.Afresh(), t.Key(), report) // it stores no result
 	switch {
 	case t.Attempt() <= o.Fails:
 		return report, errors.New("not yet")
@@ -133,6 +154,8 @@ func (c *tasks) note(order int, t *grains.TaskTurn) {
 	}
 	if id, seen := c.ids[order]; seen && id != t.ID() {
 		c.world.violate("task %d ran with the IDs %s and %s", order, id, t.ID())
+	} else if seen && runsOnce(order) {
+		c.world.violate("task %d must run at most once, but ran again as attempt %d", order, t.Attempt())
 	}
 	attempt := [2]int{order, t.Attempt()}
 	if c.attempts[attempt] {
@@ -152,6 +175,10 @@ func (l *choreList) report(_ *grains.Turn, r choreReport) (none, error) {
 
 func (l *choreList) ended(_ *grains.Turn, r grains.Result[choreOrder, choreReport]) error {
 	o, open := r.Request, l.Open[r.Name]
+	if at := slices.Index(l.Owed, o.ID); at >= 0 && errors.Is(r.Err, failure.Canceled) {
+		l.Owed = slices.Delete(l.Owed, at, at+1)
+		return nil
+	}
 	delete(l.Open, r.Name)
 	switch {
 	case open.ID != o.ID:
@@ -159,7 +186,7 @@ func (l *choreList) ended(_ *grains.Turn, r grains.Result[choreOrder, choreRepor
 	case r.Err == nil && !o.Refuses && r.Reply.ID == o.ID && r.Reply.Attempt >= open.Attempt:
 	case errors.Is(r.Err, errTooHard) && o.Refuses:
 	case errors.Is(r.Err, failure.HandlerFailed) && o.Fails >= o.Attempts:
-	case errors.Is(r.Err, failure.OutcomeUnknown): // the node crashed during too many attempts
+	case errors.Is(r.Err, failure.OutcomeUnknown): // the only attempt was interrupted, or the node crashed during too many
 	default:
 		l.Wrong = fmt.Sprintf("task %+v ended with %+v, %v after attempt %d had written", o, r.Reply, r.Err, open.Attempt)
 	}
@@ -201,6 +228,9 @@ func (*tasks) operate(k *worker) {
 	method := oneOf(k.dice, startChore, startChore, startChore, cancelChore, repeatChore)
 	k.write(func(ctx context.Context, id string) error {
 		_, err := once(method, id).Call(ctx, k.client, key, o)
+		if errors.Is(err, failure.StateTooNew) { // the task's options wait for the upgrade of the cluster
+			return nil
+		}
 		return err
 	})
 	pass(k.upTo(400 * time.Millisecond))
@@ -220,8 +250,8 @@ func (c *tasks) check(reader *client.Client) bool {
 				return fmt.Errorf("%s: %w", key, err)
 			case l.Wrong != "":
 				c.world.violate("%s: %s", key, l.Wrong)
-			case l.Armed != 0 || len(l.Open) > 0:
-				return fmt.Errorf("%s waits for periodic reminder %d and the tasks %v", key, l.Armed, l.Open)
+			case l.Armed != 0 || len(l.Open)+len(l.Owed) > 0:
+				return fmt.Errorf("%s waits for periodic reminder %d, the tasks %v and the canceled tasks %v", key, l.Armed, l.Open, l.Owed)
 			}
 		}
 		return nil
