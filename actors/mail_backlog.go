@@ -1,10 +1,13 @@
 package actors
 
 import (
+	"slices"
+
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // A backlog at one grain slows the senders to that grain, and no other grain; see mail_waits.go. The node has a table of
@@ -20,53 +23,60 @@ const (
 	slowingFullness = 0.75
 	// largeFullness is the fullness from which the turns of messages wait for an inbox, as long as it makes progress.
 	largeFullness = 0.25
-	// cycleFullness is the fullness from which not even a cycle may add to an inbox, because its messages keep multiplying.
-	cycleFullness = 2
 )
 
-// fullness returns the part of an inbox that its backlog fills in memory. The result is at least 1 if the inbox is
-// full. Beyond mailLimit messages that can run, a backlog may take only half of the node's memory budget, and none of
-// a budget that is exhausted.
+// fullness returns the part of an inbox that its backlog fills in memory, as far as that slows its senders. Held queues slow
+// only their own senders, so they are no reason to slow the others for a lack of memory.
 func (ml *mail) fullness(ib *inbox) float64 {
-	rt := ml.shard.rt
 	n, bytes := ib.backlog()
+	return ml.fullnessOf(n, bytes, n-ib.held.volume.n >= mailLimit)
+}
+
+// isFull reports whether an inbox may keep no more messages in memory.
+func (ml *mail) isFull(ib *inbox) bool {
+	n, bytes := ib.backlog()
+	return ml.fullnessOf(n, bytes, n >= mailLimit || bytes >= mailBytes) >= 1
+}
+
+// fullnessOf returns at least 1 for the backlog of a full inbox. A large backlog may take only half of the node's memory
+// budget, and none of a budget that is exhausted.
+func (ml *mail) fullnessOf(n, bytes int, isLarge bool) float64 {
+	rt := ml.shard.rt
 	full := max(float64(n)/float64(rt.cfg.Mail.Inbox), float64(bytes)/inboxBytes)
-	if n-ib.failing.waiting.n < mailLimit {
+	if !isLarge {
 		return full
 	}
-	if rt.budget.Used() > rt.cfg.MemoryBudget {
+	if rt.lacksMemory() {
 		full = max(full, 1)
 	}
 	return max(full, float64(2*(bytes+n*messageOverhead))/float64(rt.cfg.MemoryBudget))
 }
 
+// lacksMemory reports whether eviction has failed to keep the grains within the memory budget.
+func (r *Runtime) lacksMemory() bool { return r.budget.Used() > r.cfg.MemoryBudget }
+
 // noteBacklog updates the node's table after the size of an inbox has changed.
 func (ml *mail) noteBacklog(g *grain, ib *inbox) {
 	s, limits, o := ml.shard, &ml.shard.rt.cfg.Mail, ib.overflow
-	if len(ib.messages) < limits.Backlog && ib.bytes < mailBytes && ib.failing.waiting.n == 0 && o == nil && !ib.reported.Listed() {
+	if ib.queues.volume.n < limits.Backlog && ib.bytes < mailBytes && ib.held.volume.n == 0 && o == nil && !ib.reported.Listed() {
 		return
 	}
 	name, fullness := g.kind.kind.Name(), ml.fullness(ib)
 	n, _ := ib.backlog()
 	now := messaging.Backlog{Kind: s.rt.catalog.CurrentName(name), Key: g.key, Shard: s.id, Messages: n, Reached: ib.reached}
-	times := messaging.BacklogTimes{Moved: ib.movedAt, Stuck: ml.stuckAt(ib), Present: s.now()}
+	times := messaging.BacklogTimes{Moved: ib.movedAt, Stuck: ml.stuckAt(g, ib), Present: s.now()}
 	if o != nil {
 		now.Messages, now.Uncounted = n+o.counted.n, o.n-o.counted.n
 		fullness += max(float64(o.counted.n)/float64(limits.Inbox), float64(o.counted.bytes)/inboxBytes)
 		ml.refillIfDue(g, ib)
 	}
 	now.Slows, now.Large = fullness >= slowingFullness, fullness >= largeFullness
-	if fullness < cycleFullness {
-		now.Line = ib.waits.line()
+	now.Line = ib.waits.line()
+	if held := ib.held.volume; held.n >= limits.Backlog || held.bytes >= mailBytes || (held.n > 0 && o != nil) {
+		barred := ml.barredBy(ib)
+		now.Barred, times.Stuck = barred.all, min(times.Stuck, barred.until)
 	}
-	if failing := ib.failing.waiting; failing.n >= limits.Backlog || failing.bytes >= mailBytes || (failing.n > 0 && o != nil) {
-		barred := ib.failing.notStuck(ml.stuckFailures())
-		now.Barred = barred.all
-		if barred.since != messaging.Never && s.rt.gated {
-			times.Stuck = min(times.Stuck, barred.since+limits.Stuck.Milliseconds())
-		}
-	}
-	if ib.failing.waiting.n > n/2 { // the messages that pass a failing one do not shorten the backlog
+	if ib.held.volume.n > n/2 { // the messages that pass a failing one do not shorten the backlog
 		times.Moved = 0
 	}
 	s.rt.mail.backlogs.Update(kind.Address{Kind: name, Key: g.key}, &ib.reported, now, times)
@@ -86,8 +96,9 @@ func (ml *mail) forgetBacklog(g *grain) {
 	}
 }
 
-// refuseBacklogged returns an error if a call of g sends a message to a grain that has no room for it.
-func (ml *mail) refuseBacklogged(g *grain, sent []kind.Message) error {
+// refuseBacklogged returns an error if a call of g sends a message to a grain that has no room for it. The call is part of a
+// cycle if that grain waits for one of the call's callers, and then sends anyway.
+func (ml *mail) refuseBacklogged(g *grain, sent []kind.Message, c *call) error {
 	rt := ml.shard.rt
 	if !rt.mail.anyBacklog() {
 		return nil
@@ -97,7 +108,13 @@ func (ml *mail) refuseBacklogged(g *grain, sent []kind.Message) error {
 		if !ok || to == g.storedAddress() { // a grain's messages to itself have their own limit
 			continue
 		}
-		switch backlog := rt.backlogAt(to); {
+		backlog := rt.backlogAt(to)
+		isAwaited := func(by *quernv1.GrainCaller) bool {
+			caller := kind.Address{Kind: rt.catalog.StoredName(by.GetKind()), Key: by.GetKey()}
+			return caller == to || backlog.Awaits(caller)
+		}
+		switch {
+		case backlog.Messages == 0 && len(backlog.Barred) == 0, slices.ContainsFunc(c.callers(), isAwaited):
 		case backlog.Slows:
 			return ml.overloaded("about %d messages are waiting at %s/%s, which does not keep up; run quern grain show to see why",
 				backlog.Messages, rt.catalog.CurrentName(to.Kind), to.Key)

@@ -78,7 +78,7 @@ func (ml *mail) endInbox(g *grain, ib *inbox, kindIndex int) {
 	}
 	s.gate.markMailOnly(g) // the commit deletes the timer
 	s.gate.requireAll()    // a message must leave the inbox together with its refusal
-	ib.ending, ib.skipped = false, nil
+	ib.ending = false
 	for msg := range ib.remaining {
 		ml.endMessage(g, ib, msg)
 		if s.gate.full() {

@@ -48,7 +48,7 @@ func (ml *mail) nextPage(g *grain) inboxPage {
 	case ib == nil:
 	case ib.load != nil: // the pages grow as long as their messages stay in memory
 		page.from = ib.load.next
-		page.maxMessages, page.maxBytes = max(page.maxMessages, int32(ib.size())), int32(min(max(mailBytes, ib.bytes), inboxBytes/4))
+		page.maxMessages, page.maxBytes = max(page.maxMessages, int32(ib.size())), int32(max(mailBytes, min(ib.bytes, ml.shard.rt.budget.LoadShare())))
 	case ib.read && ib.overflow != nil && ib.overflow.commits == 0:
 		page.from, page.latest = ib.overflow.resume, ib.overflow.requested
 	}
@@ -100,7 +100,7 @@ func (ml *mail) continueLoad(g *grain, ib *inbox, page *inboxPage) {
 	if page.from != load.next { // after a failure, two loads can request the same page
 		return
 	}
-	ib.movedAt = s.now()
+	ib.movedAt, ib.tasks.movedAt = s.now(), s.now()
 	arrived := ml.setAside(g, ib, load.arrivedFrom)
 	for _, msg := range page.messages {
 		switch {
@@ -132,16 +132,17 @@ func (ml *mail) continueLoad(g *grain, ib *inbox, page *inboxPage) {
 	ml.adoptOrphans(g, ib)
 }
 
-// setAside takes the messages from a number on out of the field messages.
-func (ml *mail) setAside(g *grain, ib *inbox, from uint64) []*message {
-	at := slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.number >= from })
-	if at < 0 {
-		return nil
+// setAside takes the messages from a number on out of the queues, and returns them in order.
+func (ml *mail) setAside(g *grain, ib *inbox, from uint64) (aside []*message) {
+	for msg := range ib.queues.messages {
+		if msg.number >= from {
+			aside = append(aside, msg)
+		}
 	}
-	aside, before := ib.messages[at:], ib.weight()
-	ib.messages, ib.skipped = ib.messages[:at:at], nil
-	for _, msg := range aside {
-		ib.count(g, msg, -1)
+	slices.SortFunc(aside, byNumber)
+	before := ib.weight()
+	for _, msg := range slices.Backward(aside) {
+		ib.remove(g, msg)
 	}
 	ml.shard.residents.charge(ib.weight() - before)
 	return aside
@@ -151,10 +152,10 @@ func (ml *mail) setAside(g *grain, ib *inbox, from uint64) []*message {
 func (ml *mail) addLoaded(g *grain, ib *inbox, msg *message) {
 	s, before := ml.shard, ib.weight()
 	ib.add(g, msg, min(msg.GetSentAtMs(), s.now()))
-	if msg.failedAt == 0 && msg.GetFailure() != "" && msg.stuck() { // the time of its first failure is not stored
-		msg.failedAt = max(1, msg.firstDue())
+	if q := msg.queue; q != nil && q.first() == msg && msg.GetFailure() != "" && msg.stuck() { // the time of its first failure is not stored
+		q.failedAt = max(1, msg.firstDue())
 	}
-	ib.failing.note(g, msg, []*message{msg}, s.now())
+	ml.noteHeld(ib, msg)
 	s.residents.charge(ib.weight() - before)
 }
 

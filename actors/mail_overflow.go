@@ -9,17 +9,15 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/isolation/crashes"
-	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
-// Every waiting message has a record, and normally it is in memory too. An inbox overflows in two cases, in which the
-// messages of other grains are only in the store:
+// Every waiting message has a record, and normally it is in memory too. An inbox overflows in two cases, in which some
+// messages are only in the store:
 //
-//   - A sender's first message is stuck, or the whole inbox is. That message stays in memory, and the later ones leave.
-//     The sender need not wait for room then, so one broken recipient cannot stop a broadcast for ever. Stuck means
-//     without progress for MailLimits.Stuck, which is five minutes by default.
-//   - The inbox is full. That happens if very many senders are stuck, or continue at once.
+//   - A queue cannot run, and has stalled or takes memory that is needed. Its first message stays in memory, and the later
+//     ones leave. The sender of a stalled queue need not wait for room; see mail_stall.go.
+//   - The inbox is full. That happens in a cycle, or if very many senders have stalled, or continue at once.
 //
 // The invariant is that the messages in memory are the first ones of their sender. A span describes where the others
 // are. It takes the sender's new messages too, and is read in pages once the sender has none left in memory. A page is
@@ -39,6 +37,7 @@ type overflow struct {
 	// recovered is set if a stuck sender's message has left since retriedAt; see retryStuck.
 	recovered bool
 	retriedAt int64
+	isLogged  bool
 	// A page waits for the grain's commits, of which there can be two. It covers the numbers up to requested.
 	commits   int
 	requested uint64
@@ -55,9 +54,17 @@ type span struct {
 
 func (sp *span) readable() bool { return sp.inMemory == 0 && sp.from <= sp.last }
 
-// mayOverflow reports whether a message in g's inbox may leave memory. The other messages have their own limits.
+// mayOverflow reports whether a message in g's inbox may leave memory. The other messages have their own limits, or g can
+// cancel them.
 func (msg *message) mayOverflow(g *grain) bool {
-	return msg.GetRefusal() == nil && !msg.ofFeed() && !msg.sentBy(g)
+	return msg.GetRefusal() == nil && !msg.ofFeed() && (!msg.sentBy(g) || (msg.GetDueAtMs() == 0 && msg.GetName() == ""))
+}
+
+// precedes reports whether the store may have an earlier message of the same queue as one that is in memory. That is possible
+// only for a message that may not overflow.
+func (o *overflow) precedes(msg *message) bool {
+	sp := o.spanOf(msg)
+	return sp != nil && sp.from <= sp.last && msg.GetRefusal() == nil && !msg.ofFeed()
 }
 
 func (msg *message) sender() keyID { return keyID{msg.GetFromKind(), msg.GetFromKey()} }
@@ -151,105 +158,106 @@ func (ml *mail) leaveInStore(g *grain, ib *inbox, msg *message) bool {
 	}
 	sp := ib.overflow.spanOf(msg)
 	if sp == nil {
-		if ml.fullness(ib) < 1 && !ib.overflow.hasPurged(msg) {
+		if !ml.isFull(ib) && !ib.overflow.hasPurged(msg) {
 			return false
 		}
 		sp = &span{from: msg.number}
 		ib.ownOverflow().others = sp
 	}
 	if sp == ib.overflow.others {
-		sp.stuck = ml.stuckAt(ib) <= ml.shard.now()
+		sp.stuck = ml.stuckAt(g, ib) <= ml.shard.now()
 	}
 	ib.overflow.add(sp, msg)
 	return true
 }
 
-// stuckAt returns the time from which a whole inbox counts as stuck, unless it takes a message by then. A grain that
-// waits for another is never stuck, and a pause does not count.
-func (ml *mail) stuckAt(ib *inbox) int64 {
-	if rt := ml.shard.rt; rt.gated && ib.waits.line() == nil && !ml.shard.outbox.Paused() {
-		return max(ib.movedAt, ml.resumedAt) + rt.cfg.Mail.Stuck.Milliseconds()
-	}
-	return messaging.Never
-}
-
-// stuckFailures returns the time up to which a message must have first failed for its sender to be stuck.
-func (ml *mail) stuckFailures() int64 {
-	if rt := ml.shard.rt; rt.gated {
-		return ml.shard.now() - rt.cfg.Mail.Stuck.Milliseconds()
-	}
-	return math.MinInt64
-}
-
-// spillIfDue limits the calls of spill, which visits all messages.
+// spillIfDue limits the calls of spill, which visits all queues.
 func (ml *mail) spillIfDue(g *grain, ib *inbox) {
 	if now := ml.shard.now(); now >= ib.spillAt {
-		ib.spillAt = now + min(time.Second, ml.shard.rt.cfg.Mail.Stuck).Milliseconds()
+		ib.spillAt = now + min(time.Second, ml.shard.rt.cfg.Mail.Stuck).Milliseconds()*int64(1+ib.queues.count()/spilledQueues)
 		ml.spill(g, ib)
 	}
 }
 
-// spill removes the messages of stuck senders from memory, except for the first of each.
+const (
+	// spilledQueues is the number of queues that spill visits in a second.
+	spilledQueues = 5000
+	// A stalled queue stays in memory if it is shorter than shortQueue and shortQueueBytes, and its inbox is less than half
+	// full. Each would otherwise cost the read of a page.
+	shortQueue      = 16
+	shortQueueBytes = 16 << 10
+)
+
+// spill removes all but the first message from the queues that have stalled. If the inbox is full, it does so for all queues
+// that cannot run.
 func (ml *mail) spill(g *grain, ib *inbox) {
 	s := ml.shard
-	allStuck, failedBy := ml.stuckAt(ib) <= s.now(), ml.stuckFailures()
-	isStuck := func(msg *message) bool {
-		return (allStuck || (msg.failedAt != 0 && msg.failedAt <= failedBy)) && !msg.kept() && msg.mayOverflow(g)
-	}
-	if !slices.ContainsFunc(ib.messages, isStuck) {
+	if !s.rt.gated {
 		return
 	}
-	stuck, weight, inStore := make(map[keyID]*span), ib.weight(), ib.overflow.size()
-	staying := make([]*message, 0, len(ib.messages))
-	earlier := make(map[keyID]int) // the messages that stay, for each sender
-	for _, msg := range ib.messages {
-		from := msg.sender()
-		sp, senderIsStuck := stuck[from]
-		if !msg.mayOverflow(g) {
-			staying = append(staying, msg)
+	now, weight, anyStalled := s.now(), ib.weight(), false
+	allStalled, isFull, hasRoom := ml.stuckAt(g, ib) <= now, ml.isFull(ib), ml.fullness(ib) < 0.5
+	for q := range ib.queues.all {
+		if msg := q.first(); msg.GetRefusal() != nil || msg.ofFeed() {
 			continue
 		}
-		if !senderIsStuck {
-			staying = append(staying, msg)
-			earlier[from]++
-			if isStuck(msg) {
-				stuck[from] = ib.overflow.markStuck(from)
-			}
-			continue
+		q.stalled = ml.stallsAt(ib, q) <= now
+		stalled, isShort := allStalled || q.stalled, q.volume.n < shortQueue && q.volume.bytes < shortQueueBytes
+		if (stalled && (!isShort || !hasRoom)) || (isFull && (q.held || q.wait != nil)) {
+			ml.spillQueue(g, ib, q)
 		}
-		if sp == nil || msg.number < sp.from {
-			sp = ib.ownOverflow().extendDown(from, msg.number, s.numbers.next())
-			stuck[from] = sp
+		if stalled && ib.overflow.markStuck(q.first().sender()) {
+			anyStalled = true
 		}
-		sp.inMemory = earlier[from] + 1
-		ib.count(g, msg, -1)
-		ib.failing.forget(msg)
-		ib.overflow.add(sp, msg)
 	}
-	ib.messages = slices.Clone(staying) // frees the capacity
-	ib.skipped = nil
 	s.residents.charge(ib.weight() - weight)
-	if inStore == 0 && ib.overflow.size() > 0 {
+	if anyStalled && !ib.overflow.isLogged {
+		ib.overflow.isLogged = true
 		s.rt.messageMonitor.Log("overflow", g.address().kind, "").Warn("grain is stuck or paces itself; its messages wait on disk, and their senders continue; see quern grain show",
 			slog.String("kind", g.address().kind), slog.String("key", g.address().key))
 	}
 }
 
-// markStuck marks and returns the span of a sender, if it has one.
-func (o *overflow) markStuck(sender keyID) *span {
-	if o == nil || o.senders[sender] == nil {
-		return nil
+// spillQueue moves the later messages of a queue to the span of their sender.
+func (ml *mail) spillQueue(g *grain, ib *inbox, q *senderQueue) {
+	staying := []*message{q.first()}
+	var sp *span
+	for _, msg := range q.messages[1:] {
+		if !msg.mayOverflow(g) {
+			staying = append(staying, msg)
+			continue
+		}
+		if sp == nil {
+			sp = ib.ownOverflow().extendDown(msg.sender(), msg.number, ml.shard.numbers.next())
+		}
+		sp.inMemory = 2 // count subtracts this message, and must not find that the first has left
+		ib.count(g, msg, -1)
+		ib.countQueued(q, msg, -1)
+		msg.queue = nil
+		ib.overflow.add(sp, msg)
 	}
-	sp := o.senders[sender]
-	if !sp.stuck {
-		sp.stuck, o.counted = true, volume{}
+	if sp == nil {
+		return
 	}
-	return sp
+	q.messages, q.inline[0] = staying, nil
+	if !q.first().mayOverflow(g) {
+		sp.inMemory = 0
+		ib.overflow.note(sp)
+	}
 }
 
-// extendDown gives a stuck sender a span that begins at a number, and covers all its messages in the store.
+// markStuck marks the span of a sender, and reports whether it has one that was not marked.
+func (o *overflow) markStuck(sender keyID) bool {
+	if o == nil || o.senders[sender] == nil || o.senders[sender].stuck {
+		return false
+	}
+	o.senders[sender].stuck, o.counted = true, volume{}
+	return true
+}
+
+// extendDown gives a sender a span that begins at a number, and covers all its messages in the store.
 func (o *overflow) extendDown(sender keyID, from, created uint64) *span {
-	sp := &span{from: from, created: created, stuck: true}
+	sp := &span{from: from, created: created}
 	if was := cmp.Or(o.senders[sender], o.others); was != nil {
 		sp.last = was.last
 	}
@@ -266,8 +274,9 @@ func (ml *mail) retryStuck(g *grain, ib *inbox) {
 		return
 	}
 	o.retriedAt = s.now()
-	for _, msg := range ib.messages {
-		if sp := o.senders[msg.sender()]; sp != nil && sp.stuck && msg.GetFailures() > 0 && !crashes.Delayed(&msg.MessageRecord) && !crashes.Parked(&msg.MessageRecord) {
+	for _, q := range slices.Collect(ib.queues.all) {
+		msg := q.first()
+		if sp := o.senders[msg.sender()]; sp != nil && sp.stuck && msg.GetFailure() != "" && !crashes.Delayed(&msg.MessageRecord) && !crashes.Parked(&msg.MessageRecord) {
 			msg.NextAtMs = min(msg.GetNextAtMs(), s.now())
 			ml.markChanged(g, msg)
 		}
@@ -280,13 +289,23 @@ func (ml *mail) refillIfDue(g *grain, ib *inbox) {
 	if o.resume == 0 || o.commits > 0 || !ib.read || g.extra.loadInbox {
 		return
 	}
-	if next := ib.next(s.now()); (next != nil && next.number < o.resume) || ml.fullness(ib) >= 1 {
+	if next := ib.next(s.now()); (next != nil && next.number < o.resume) || (ml.isFull(ib) && !ib.awaitsPage(g)) {
 		return
 	}
 	o.requested, o.commits = s.numbers.latest(), bits.OnesCount(uint(g.flags&(dirty|committing)))
 	if o.commits == 0 {
 		ml.wantPage(g)
 	}
+}
+
+// awaitsPage reports whether the grain's own messages in memory cannot run before the next page, so that they make no room for it.
+func (ib *inbox) awaitsPage(g *grain) bool {
+	for q := range ib.queues.from(g.key) {
+		if ib.overflow.precedes(q.first()) {
+			return true
+		}
+	}
+	return false
 }
 
 // refillAfterCommit follows each commit of a grain that has an overflow.
@@ -329,9 +348,10 @@ func (ml *mail) refill(g *grain, ib *inbox, page *inboxPage) {
 	}
 	o.n -= read.n
 	o.counted = volume{n: max(0, o.counted.n-(read.n+1)/2), bytes: max(0, o.counted.bytes-read.bytes/2)}
-	slices.SortFunc(ib.messages, func(a, b *message) int { return cmp.Compare(a.number, b.number) })
-	ib.skipped = nil
 	ml.trimOverflow(g, ib)
+	for _, q := range slices.Collect(ib.queues.from(g.key)) { // see overflow.precedes
+		ib.rank(q)
+	}
 }
 
 // spans yields all spans.

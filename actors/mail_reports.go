@@ -66,8 +66,8 @@ func (msg *message) failedOrRefused() bool { return record.FailedOrRefused(&msg.
 func (ml *mail) noteFailures(g *grain, ib *inbox) {
 	s := ml.shard
 	var sum messaging.FailureSummary
-	for _, msg := range ib.messages {
-		sum.Add(&msg.MessageRecord, s.now())
+	for q := range ib.queues.all {
+		sum.Add(&q.first().MessageRecord, s.now())
 	}
 	for msg := range ib.schedule.Failures { // one message of each severity is enough
 		sum.Add(&msg.MessageRecord, s.now())

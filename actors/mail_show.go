@@ -1,9 +1,9 @@
 package actors
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
@@ -101,8 +101,8 @@ func (ib *inbox) find(id string) *message {
 	if err != nil {
 		return nil
 	}
-	for _, messages := range [][]*message{ib.schedule.WithOrigin(origin), ib.messages} {
-		for _, msg := range messages {
+	for _, messages := range []iter.Seq[*message]{slices.Values(ib.schedule.WithOrigin(origin)), ib.queues.messages} {
+		for msg := range messages {
 			if msg.GetOriginNumber() == origin && (msg.id() == id || msg.id()+msg.tick() == id) {
 				return msg
 			}
@@ -158,25 +158,33 @@ func (ml *mail) makeDue(g *grain, msg *message, index int) {
 // id returns the ID under which operators see the message.
 func (msg *message) id() string { return record.MessageID(&msg.MessageRecord) }
 
-// A list of a grain's messages ends after maxListedMessages messages or listedBytes of the schedule.
+// A list of a grain's messages has at most maxListedMessages or listedBytes each of its queues, its schedule and its messages
+// in transit.
 const (
 	maxListedMessages = 2000
 	listedBytes       = 2 << 20
 )
 
-// listed returns the messages to list, ordered by number. From a large schedule, it selects the failed and
+// listable returns the first of some messages that fit into a list.
+func listable(messages []*message) []*message {
+	size := 0
+	for i, msg := range messages {
+		if i == maxListedMessages || size >= listedBytes {
+			return messages[:i]
+		}
+		size += msg.volume().bytes + len(msg.GetFailure())
+	}
+	return messages
+}
+
+// listed returns the messages to list, ordered by number. From a large inbox, it selects the failed and
 // refused messages first, then the queued tasks, and then the messages that are due soonest.
 func (ib *inbox) listed() []*message {
-	sorted := ib.byUrgency()
-	list, size := slices.Clone(ib.messages), 0
-	for _, msg := range sorted[:min(len(sorted), maxListedMessages)] {
-		list = append(list, msg)
-		size += msg.volume().bytes
-		if size >= listedBytes {
-			break
-		}
-	}
-	slices.SortFunc(list, func(a, b *message) int { return cmp.Compare(a.number, b.number) })
+	queued := ib.queues.sorted()
+	failed := slices.DeleteFunc(slices.Clone(queued), func(msg *message) bool { return !msg.failedOrRefused() })
+	queued = append(failed, slices.DeleteFunc(queued, (*message).failedOrRefused)...)
+	list := slices.Concat(listable(queued), listable(ib.byUrgency()))
+	slices.SortFunc(list, byNumber)
 	return list
 }
 
@@ -189,20 +197,24 @@ func (ml *mail) describeInbox(g *grain, ib *inbox) []inspect.MessageInfo {
 	for _, msg := range listed {
 		infos = append(infos, ml.describe(g, msg))
 	}
+	var sent []*message
 	for _, e := range s.outbox.All() {
 		if e.Away == &ib.away {
-			one := ml.describe(g, e.Message)
-			one.Status = "sent"
-			one.DueAt = nil
-			infos = append(infos, one)
+			sent = append(sent, e.Message)
 		}
+	}
+	for _, msg := range listable(sent) {
+		one := ml.describe(g, msg)
+		one.Status = "sent"
+		one.DueAt = nil
+		infos = append(infos, one)
 	}
 	for i := range infos {
 		if one := &infos[i]; s.outbox.Paused() && one.Status != "refused" && one.Status != "failed" && one.Status != "running" {
 			one.Status = "paused"
 		}
 	}
-	if omitted := ib.size() + ib.overflow.size() - len(listed); omitted > 0 && len(infos) > 0 {
+	if omitted := ib.size() + ib.overflow.size() + len(sent) - len(infos); omitted > 0 && len(infos) > 0 {
 		infos[len(infos)-1].Omitted = omitted
 	}
 	return infos

@@ -158,7 +158,7 @@ func (s *shard) describeRoomWaits() (all []string) {
 			case refusals:
 				cause = "too many of its messages have been refused"
 			case g.storedAddress():
-				cause = "it has too many tasks and messages of its own"
+				cause = "it has too many tasks"
 			default:
 				cause = name(w.to) + " has no room"
 			}

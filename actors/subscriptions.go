@@ -2,6 +2,7 @@ package actors
 
 import (
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/internal/kind"
@@ -86,7 +87,7 @@ func (sb *subscriptions) finishTurn(g *grain, report *kind.Publishing) {
 // after a restart.
 func (sb *subscriptions) wake(g *grain, feed string) {
 	s := sb.shard
-	for _, waiting := range g.ownInbox().messages {
+	for waiting := range g.ownInbox().queues.sentBy(g.key) {
 		if waiting.publishes() && waiting.GetName() == feed {
 			return
 		}
@@ -143,7 +144,7 @@ func (sb *subscriptions) resumePublishers() {
 	for g := range sb.crowded {
 		delete(sb.crowded, g)
 		if ib := g.inbox(); ib != nil && !g.is(dropped) {
-			for _, msg := range ib.messages {
+			for _, msg := range slices.Collect(ib.queues.sentBy(g.key)) {
 				if msg.publishes() && msg.GetFailures() == 0 {
 					s.mail.retry(g, ib, msg, s.rt.catalog.StoredIndex(g.kind.kind.Name()))
 					resumed++

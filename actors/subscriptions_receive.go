@@ -26,10 +26,10 @@ const (
 	subscriberLoads = 2
 	// acksPerMessage limits the number of subscriptions that one turn of a publisher updates.
 	acksPerMessage = 256
-	// A failing subscriber asks for no more entries once its inbox has more than stuckWindows windows of
-	// them, or more than stuckBytes.
-	stuckWindows = 4
-	stuckBytes   = 4 << 20
+	// A subscriber asks for no more entries once its inbox has more than backlogWindows windows of
+	// them, or more than backlogBytes.
+	backlogWindows = 4
+	backlogBytes   = 4 << 20
 )
 
 type ack = storev1.FeedReceipt
@@ -46,27 +46,6 @@ func (msg *message) isEntry() bool {
 // processed.
 func (msg *message) endsSubscription() bool {
 	return msg.GetMethod() == fanout.MethodCancel || (msg.GetMethod() == fanout.MethodEntry && msg.GetRefusal() != nil)
-}
-
-// stalledFeeds holds the subscriptions that cannot advance, during one walk through an inbox.
-type stalledFeeds struct{ keys map[orderingKey]struct{} }
-
-// mayRun reports whether a message of a subscription may run once it is due. A message that has failed
-// holds back the later messages of its subscription. So does the marker of a refused entry, which
-// itself never runs.
-func (st *stalledFeeds) mayRun(msg *message) bool {
-	key := msg.orderingKey()
-	if _, stalled := st.keys[key]; stalled {
-		return false
-	}
-	marker := msg.GetMethod() == fanout.MethodRefused
-	if marker || msg.GetFailures() > 0 {
-		if st.keys == nil {
-			st.keys = make(map[orderingKey]struct{})
-		}
-		st.keys[key] = struct{}{}
-	}
-	return !marker
 }
 
 // awaitSubscribers reports whether a delivery has to wait for subscribers that are not in memory.
@@ -152,7 +131,7 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 			case grains[i] != nil:
 				ib := grains[i].ownInbox()
 				s.mail.keep(grains[i], ib, msg)
-				if n == 0 && sb.stuck(ib) && msg.isEntry() {
+				if n == 0 && msg.isEntry() && sb.isBehind(ib, msg) {
 					sb.addAck(msg).Seq = fanout.Pause
 				}
 			case owned:
@@ -169,13 +148,11 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 	}
 }
 
-// stuck reports whether many messages of subscriptions wait in an inbox, and the oldest has failed.
-func (sb *subscriptions) stuck(ib *inbox) bool {
-	if ib.fed <= stuckWindows*sb.shard.rt.cfg.Mail.Window && ib.fedBytes <= stuckBytes {
-		return false
-	}
-	oldest := slices.IndexFunc(ib.messages, (*message).ofFeed)
-	return ib.messages[oldest].GetFailures() > 0
+// isBehind reports whether the subscription of an entry that has just arrived must pause. That is so if it has earlier
+// entries here, and those of all subscriptions are too many, or the node lacks memory.
+func (sb *subscriptions) isBehind(ib *inbox, msg *message) bool {
+	rt := sb.shard.rt
+	return msg.queue.first() != msg && (ib.fed > backlogWindows*rt.cfg.Mail.Window || ib.fedBytes > backlogBytes || rt.lacksMemory())
 }
 
 // run processes the n messages that a subscriber has just received, or schedules a turn for them.
@@ -301,7 +278,7 @@ func (sb *subscriptions) refused(g *grain, msg *message, why *failure.Error) {
 func (sb *subscriptions) cancel(g *grain, ib *inbox, by *message) {
 	h := by.header()
 	name := fanout.Name(h)
-	for _, msg := range slices.Backward(ib.messages) {
+	for _, msg := range slices.Backward(slices.Collect(ib.queues.sentBy(by.GetFromKey()))) {
 		if msg.ofFeed() && msg.GetName() == name && msg.GetRefusal() == nil && msg.GetFromKey() == by.GetFromKey() && msg.GetFromKind() == by.GetFromKind() &&
 			msg.header().GetSeq() <= h.GetSeq() {
 			sb.shard.mail.remove(g, ib, msg)

@@ -184,6 +184,7 @@ func (ts *tasks) claim(a *taskAttempt, g *grain, msg *message) {
 	a.startedAs = msg.GetTask().GetAtMostOnce()
 	run.AtMostOnce = a.startedAs != 0
 	run.Log = s.rt.log
+	run.Limits = &s.rt.mail.crowds
 	run.Invoker = s.rt.cfg.Invoker
 	if msg.GetTask().GetIdleTimeout() {
 		a.context.Idle, run.Progress = a.timeout, a

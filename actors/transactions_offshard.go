@@ -67,7 +67,7 @@ func (tx *transactions) finishOffShard(g *grain, c *call) (k *stepRun, stored *s
 		return &stepRun{stepIndexes: o.stepIndexes, err: s.waits.slowFailed(g, c)}, nil
 	}
 	if o.err == nil && len(o.turn.Sent) > 0 {
-		if err := s.mail.refuseSend(g, &o.turn); err != nil {
+		if err := s.mail.refuseSend(g, &o.turn, c); err != nil {
 			return &stepRun{stepIndexes: o.stepIndexes, err: err}, nil
 		}
 	}

@@ -229,7 +229,7 @@ func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (cha
 		changed, err = s.aboutGrain(g, c)
 	}
 	if err == nil && len(s.turnArg.Sent) > 0 {
-		err = s.mail.refuseSend(g, &s.turnArg)
+		err = s.mail.refuseSend(g, &s.turnArg, c)
 		if c.finished {
 			s.effects.backdate(kind.Moment{Number: c.slow.number})
 		}

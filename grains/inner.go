@@ -261,7 +261,9 @@ func (t *innerCalls) invokeSigned(ctx context.Context, to handles.Invoker, by *q
 		idempotencyKey = ""
 	}
 	undo := t.sign(by, &signed, idempotencyKey)
+	limit := kind.Limit{Kind: op.Kind(), Key: op.Key, Method: op.Method.Procedure}
 	err := t.send(ctx, to, &signed)
+	t.run.NoteAnswer(limit, err)
 	op.Method, op.Origin = signed.Method, signed.Origin
 	if err == nil { // after an error the request may still be in use
 		undo()

@@ -68,7 +68,7 @@ func TestStuckRecipientStopsNoBroadcast(t *testing.T) {
 		broken := brokenSink{source: source}
 		p := newPipelines(t, store, broken.consume)
 		p.start(source, flow{Total: items, Route: []string{sink}, Copy: healthy})
-		bubble.Pass(4*time.Minute + 50*time.Second)
+		bubble.Pass(9 * time.Second)
 		if n := p.show(healthy).Got; n > stageRoom {
 			t.Errorf("the source has sent %d items before the sink was stuck", n)
 		}

@@ -105,6 +105,7 @@ func (r *rig) resume() {
 type waitingMessage struct {
 	ID, Status, Why string
 	DueAt           time.Time `json:"due_at"`
+	Omitted         int
 }
 
 func (r *rig) messages(kind, key string) (waiting []waitingMessage) {

@@ -69,6 +69,8 @@ type SlowRun struct {
 	Intents IntentLog
 	// Progress is nil unless the run's timeout counts from its last write.
 	Progress Progress
+	// Limits may be nil.
+	Limits LimitObserver
 	// Only a test world sets Witness, and Lead, which is added to the time of a slow handler, in milliseconds.
 	Witness Witness
 	Lead    int64
@@ -79,6 +81,7 @@ type SlowRun struct {
 	wrote        bool
 	transientErr *failure.Error
 	barred       tag.Set // see OutsideEffects.Barred
+	putOffBy     Limit
 	omitted      bool
 	closed       bool
 	calls        callWatch
@@ -86,6 +89,31 @@ type SlowRun struct {
 
 // Progress is told about each write of a run that has succeeded, except those to locks. Any goroutine may call it.
 type Progress interface{ NoteProgress() }
+
+// Limit identifies a method of a grain that may say "not now".
+type Limit struct{ Kind, Key, Method string }
+
+// LimitObserver learns of the writes that succeed. It may be called concurrently.
+type LimitObserver interface{ Passed(limit Limit) }
+
+// NoteAnswer records whether a write has succeeded, or was told "not now".
+func (r *SlowRun) NoteAnswer(of Limit, err error) {
+	if err == nil && r.Limits != nil {
+		r.Limits.Passed(of)
+	}
+	if e, _ := errors.AsType[*failure.Error](err); e.NotNow() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.putOffBy = of
+	}
+}
+
+// PutOffBy returns the last limit that has told the run "not now", if there is one.
+func (r *SlowRun) PutOffBy() (_ Limit, ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.putOffBy, r.putOffBy != Limit{}
+}
 
 // Write identifies a write that a [Slow] handler makes to another grain.
 type Write struct{ Kind, Key, IdempotencyKey string }

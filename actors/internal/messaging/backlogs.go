@@ -89,11 +89,12 @@ func (b *Backlog) Bars(sender kind.Address) bool {
 // Delays reports whether the turn of a message must wait before it sends to the grain. A sender that is ahead also waits for a
 // backlog that is not full. No sender waits for a grain that is waiting for it.
 func (b *Backlog) Delays(sender kind.Address, isAhead bool) bool {
-	if b.Bars(sender) {
-		return true
-	}
-	inCycle := len(b.Line) >= maxLine || (len(b.Line) > 0 && slices.Contains(b.Line, GrainAt(sender)))
-	return !inCycle && (b.Slows || (isAhead && b.Moving() > 0))
+	return (b.Slows || b.Bars(sender) || (isAhead && b.Moving() > 0)) && !b.Awaits(sender)
+}
+
+// Awaits reports whether the grain waits for another, directly or through further grains.
+func (b *Backlog) Awaits(other kind.Address) bool {
+	return len(b.Line) >= maxLine || (len(b.Line) > 0 && slices.Contains(b.Line, GrainAt(other)))
 }
 
 func (b *Backlog) isLarge() bool { return b.Messages >= reportedMessages || b.Large }

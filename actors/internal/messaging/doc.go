@@ -50,5 +50,6 @@
 // # Backlogs and runaways
 //
 // [Backlogs] and [RemoteBacklogs] list the inboxes that are filling up, on this node and on others, so that their
-// senders can be slowed. [Runaways] records the grains whose messages keep causing further messages.
+// senders can be slowed. [Crowds] spreads the work that waits for the same limit.
+// [Runaways] records the grains whose messages keep causing further messages.
 package messaging

@@ -46,7 +46,7 @@ type Severity struct{ Failed, Stuck, Kept, Unserved bool }
 
 // Schedule is a set of messages. The zero value is empty. Only the shard's turn may use a schedule.
 type Schedule[M Scheduled] struct {
-	slots      heap[M]
+	slots      slotHeap[M]
 	bySeverity map[Severity]map[M]struct{}
 
 	byName             index[string, M]
@@ -192,15 +192,15 @@ func (s *slot[M]) before(other *slot[M]) bool {
 	return s.rank < other.rank || (s.rank == other.rank && s.number < other.number)
 }
 
-// heap is a binary heap, which keeps the index of each message in its Position.
-type heap[M Scheduled] []slot[M]
+// slotHeap is a binary heap, which keeps the index of each message in its Position.
+type slotHeap[M Scheduled] []slot[M]
 
-func (h *heap[M]) push(s slot[M]) {
+func (h *slotHeap[M]) push(s slot[M]) {
 	*h = append(*h, s)
 	h.fix(len(*h) - 1)
 }
 
-func (h *heap[M]) remove(i int) {
+func (h *slotHeap[M]) remove(i int) {
 	slots, last := *h, len(*h)-1
 	slots[i] = slots[last]
 	slots[last] = slot[M]{}
@@ -211,7 +211,7 @@ func (h *heap[M]) remove(i int) {
 }
 
 // fix moves the slot with the given index up or down to its place.
-func (h *heap[M]) fix(i int) {
+func (h *slotHeap[M]) fix(i int) {
 	slots := *h
 	moved := slots[i]
 	for i > 0 && moved.before(&slots[(i-1)/2]) {
@@ -231,7 +231,7 @@ func (h *heap[M]) fix(i int) {
 	h.set(i, moved)
 }
 
-func (h *heap[M]) set(i int, s slot[M]) {
+func (h *slotHeap[M]) set(i int, s slot[M]) {
 	(*h)[i] = s
 	s.msg.Position().slot = i + 1
 }
@@ -247,7 +247,7 @@ type index[K comparable, M Scheduled] struct {
 }
 
 // find appends the messages that have a key.
-func (x *index[K, M]) find(to []M, slots heap[M], keyOf func(M) K, key K) []M {
+func (x *index[K, M]) find(to []M, slots slotHeap[M], keyOf func(M) K, key K) []M {
 	var none K
 	if (x.one == nil && len(slots) <= unindexed) || key == none {
 		for _, slot := range slots {

@@ -32,6 +32,7 @@
 // Stations pass numbered batons along a chain of messages, which run ahead if their shards share a node. Each
 // station must get every baton once and in order, and must never have one that its predecessor lacks.
 // In some plans, springs also flood basins with numbered messages, in loops that they drive themselves. Some basins are slow or fail, and their inboxes can overflow.
+// Other plans have tiny inboxes, and random finite jobs with cycles of messages, slow handlers, tasks, calls and subscriptions. Each job must end.
 //
 // A throttle admits, refuses or puts off each call, depending on the time. No call whose client was told that nothing was
 // done may ever be admitted. The throttle reports to another one, which puts off messages too, and must get them in order.

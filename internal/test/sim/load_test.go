@@ -70,6 +70,9 @@ func newLoad(w *world) *load {
 	if w.uses(wrongClocks) {
 		l.workloads = append(l.workloads, newGrainTimes(w))
 	}
+	if w.uses(graphsOfJobs) {
+		l.workloads = append(l.workloads, &jobGraphs{world: w})
+	}
 	if w.uses(floodsOfMessages) {
 		l.workloads = append(l.workloads, &floods{world: w})
 	}

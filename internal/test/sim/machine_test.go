@@ -154,13 +154,13 @@ func (m *machine) start() {
 func (p *process) kinds() []*grains.Kind {
 	w, upgraded := p.world, p.upgraded.Load()
 	if w.standalone != nil {
-		return append(program(upgraded), sundialKind(), vaultKind(), stationKind(), springKind(), basinKind(), turnstileKind(), advertKind(true, false))
+		return append(program(upgraded), sundialKind(), vaultKind(), stationKind(), springKind(), basinKind(), foremanKind(), workshopKind(), turnstileKind(), advertKind(true, false))
 	}
 	release := w.release.Load()
 	return append(append(program(upgraded), w.workflows.kinds(p)...),
 		logbookKind(upgraded), visaKind(w), lockerKind(upgraded), advertKind(upgraded, w.uses(lateTracking)), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
 		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), millKind(), vaultKind(),
-		throttleKind(), purseKind(), stationKind(), springKind(), basinKind(), sundialKind(), turnstileKind(), w.tasks.kind(), w.lockedTasks.kind(), w.stops.kind(p.machine), w.localValues.kind(p), w.stuckMessages.kind(p))
+		throttleKind(), purseKind(), stationKind(), springKind(), basinKind(), foremanKind(), workshopKind(), sundialKind(), turnstileKind(), w.tasks.kind(), w.lockedTasks.kind(), w.stops.kind(p.machine), w.localValues.kind(p), w.stuckMessages.kind(p))
 }
 
 // hesitate is an interceptor that allows all calls. For some keys, it blocks before or after the call.

@@ -228,7 +228,7 @@ func (l *load) checkRestore(c targetCopy, at time.Time, listed bool) {
 	what := fmt.Sprintf("%s (at %s, promised until %s)", name, w.format(b.History.At), w.format(from))
 	w.log.Info("restored", "what", what, "from", b.Path, "replayed", b.History.Replayed, "left_out", b.History.LeftOut)
 
-	cfg := node.Config{DataDir: "/" + name, MinFreeBytes: -1, Kinds: append(program(true), vaultKind(), purseKind(), stationKind(), springKind(), basinKind(), turnstileKind()), Logger: w.logger(name)}
+	cfg := node.Config{DataDir: "/" + name, MinFreeBytes: -1, Kinds: append(program(true), vaultKind(), purseKind(), stationKind(), springKind(), basinKind(), foremanKind(), workshopKind(), turnstileKind()), Logger: w.logger(name)}
 	env := testnode.Simulated(node.Environment{FS: c.files, Mail: w.mail})
 	n, err := node.OpenIn(ctx, cfg, env)
 	// This node has only the kinds that the check reads. If one of them has no data yet, that looks like a rename.

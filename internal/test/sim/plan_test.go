@@ -113,7 +113,7 @@ func drawPlan(seed uint64) plan {
 	}
 	d := newDice(seed, 0)
 	p := plan{seed: seed, variations: drawVariations(seed), settings: drawSettings(d)}
-	p = p.withVariedSettings().withInboxes()
+	p = p.withVariedSettings().withInboxes().withJobGraphs()
 	faults := families
 	if p.lanes > 0 {
 		faults = slices.Clone(families)

@@ -113,6 +113,26 @@ func noticeAtStations(t *testing.T, b bug, text string) {
 	t.Errorf("not noticed in %d runs", enough)
 }
 
+// TestWaitInACycleIsNoticed checks that the jobs notice a sender that keeps waiting for a recipient which waits for it.
+func TestWaitInACycleIsNoticed(t *testing.T) {
+	const enough = 10
+	for seed, runs := uint64(standaloneSeeds), 0; runs < enough; seed++ {
+		p := drawPlan(seed)
+		if !p.uses(graphsOfJobs) {
+			continue
+		}
+		runs++
+		p.mail.Stuck = 24 * time.Hour
+		for _, violation := range runHere(t, p, io.Discard, func() {}).Violations {
+			if strings.Contains(violation, "each finite job") {
+				t.Logf("noticed in run %d: %s", runs, violation)
+				return
+			}
+		}
+	}
+	t.Errorf("not noticed in %d runs", enough)
+}
+
 // TestMissingEntriesAreNoticed checks that the seeds notice a global index that lacks a key.
 func TestMissingEntriesAreNoticed(t *testing.T) {
 	noticeInQueries(t, func(p *plan) { p.losesEntries = true })

@@ -90,7 +90,7 @@ func drawStandalonePlan(seed uint64) plan {
 		latency: ms, syncTime: oneOf(d, ms, 5*ms), thinkTime: oneOf(d, 100*ms, 300*ms), accounts: 3, processors: oneOf(d, 1, 2),
 	}
 	p.mail.Chain = runawayChain
-	p = p.withInboxes()
+	p = p.withInboxes().withJobGraphs()
 	p.standalone = &standaloneSettings{connections: 1 + d.IntN(3), lastCut: d.oneIn(2) && !p.uses(memoryStore)}
 	p.schedule = drawStandaloneSchedule(d, p)
 	if p.uses(expiredSessions) {
@@ -191,6 +191,9 @@ func newStandaloneLoad(w *world) *load {
 	}
 	if w.shards > 1 && !w.uses(memoryStore) {
 		l.workloads = append(l.workloads, &messageChains{world: w})
+	}
+	if w.uses(graphsOfJobs) {
+		l.workloads = append(l.workloads, &jobGraphs{world: w})
 	}
 	if w.uses(floodsOfMessages) {
 		l.workloads = append(l.workloads, &floods{world: w})

@@ -78,6 +78,8 @@ var (
 	floodsOfMessages = vary(variation{name: "floods of messages", cluster: 40, standalone: 40, unless: anyOf(briefResults, memoryStore)})
 	// Inboxes are read in tiny pages, and overflow within moments.
 	smallInboxes = vary(variation{name: "small inboxes", cluster: 70, standalone: 70, needs: floodsOfMessages})
+	// The workload jobGraphs runs, with inboxes that are too small for floods.
+	graphsOfJobs = vary(variation{name: "graphs of jobs", cluster: 60, standalone: 60, unless: anyOf(briefResults, floodsOfMessages)})
 	// The workload indexes runs on a standalone node, as it does in nearly every cluster. Its watches would fill a narrow node.
 	standaloneQueries = vary(variation{name: "queries on a standalone node", standalone: 33, unless: anyOf(narrowAdmission)})
 	// Half of all processes have the older workflow until the check.

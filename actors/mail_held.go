@@ -1,0 +1,193 @@
+package actors
+
+import (
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
+	"github.com/quern-io/quern/actors/internal/messaging"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// A queue is held if its first message has failed, or was put off with "not now". Held queues must not fill the inbox,
+// which all senders need. So they share a much lower limit, beyond which the inbox bars their senders until they stall.
+//
+// Thousands of senders can be put off until the same time, at which only one may pass. So a message that is put off a second
+// time joins the line, whose messages are tried only as long as some of them pass. After lineTries refusals in a row, the
+// line rests until the time that the handler has named, or for lineRest if that is sooner, because the grain may have
+// several limits. The cost of a pass thus does not depend on the length of the line.
+
+const (
+	// lineFrom is the number of times that a message is put off before it joins the line.
+	lineFrom  = 2
+	lineTries = 8
+	lineRest  = int64(time.Second / time.Millisecond)
+	// maxBarred limits the senders that an inbox bars. The others can still fill it.
+	maxBarred = 1000
+	// barredAge is the time in milliseconds for which a list of maxBarred senders is used after it has become outdated.
+	barredAge = 100
+)
+
+// heldQueues describes the held queues of an inbox.
+type heldQueues struct {
+	volume volume         // of all their messages
+	barred *barredSenders // a cache, or nil
+	// expectedAt is when a held message last passed. If isExtended is set, it is instead when the next one was told to return.
+	expectedAt int64
+	isExtended bool
+	// refusals counts the tries of the line since its last pass or rest, and restsUntil is the end of that rest.
+	refusals   int
+	restsUntil int64
+}
+
+// barredSenders are the senders of held queues that have not stalled.
+type barredSenders struct {
+	all      []messaging.Grain
+	until    int64 // when the first of them stalls
+	listedAt int64
+	outdated bool
+}
+
+// noteHeld is called after a message of a queue has been added or has changed.
+func (ml *mail) noteHeld(ib *inbox, msg *message) {
+	q := msg.queue
+	if q == nil || q.first() != msg {
+		return
+	}
+	switch {
+	case msg.putOff() && !ib.held.isExtended:
+		now := ml.shard.now()
+		ib.held.expectedAt = min(max(msg.GetNextAtMs(), now), now+ml.patience())
+		ib.held.isExtended = true
+	case msg.GetFailure() != "" && q.failedAt == 0:
+		q.failedAt = max(1, ml.shard.now())
+	}
+	if !msg.putOff() && q.putOffs > 0 {
+		ib.queues.setPutOffs(q, 0)
+		ib.rank(q)
+	}
+	// Returned messages and the entries of feeds have their own limits.
+	ib.setHeld(q, (msg.failsItself() || msg.putOff()) && msg.GetRefusal() == nil && !msg.ofFeed())
+}
+
+func (ib *inbox) setHeld(q *senderQueue, held bool) {
+	if q.held == held {
+		return
+	}
+	q.held = held
+	if held {
+		ib.held.volume.add(q.volume, 1)
+	} else {
+		ib.held.volume.add(q.volume, -1)
+	}
+	if ib.held.barred != nil {
+		ib.held.barred.outdated = true
+	}
+}
+
+// noteLeaving is called before a message is removed from its queue.
+func (ml *mail) noteLeaving(ib *inbox, msg *message) {
+	if q := msg.queue; q.first() == msg && (q.held || q.putOffs > 0) {
+		ib.held.expectedAt, ib.held.isExtended = ml.shard.now(), false
+		ib.held.refusals = 0
+	}
+}
+
+// release is called before another message becomes the first of a queue.
+func (ib *inbox) release(q *senderQueue) {
+	ib.setHeld(q, false)
+	ib.queues.setPutOffs(q, 0)
+	q.stalled, q.failedAt = false, 0
+}
+
+// failsItself reports whether the last try of a message has failed through a fault of its handler. A message that is
+// only suspected of a crash counts once it is parked, or has a long delay.
+func (msg *message) failsItself() bool {
+	if msg.GetFailure() == "" || msg.kept() || msg.awaitsKind() || msg.awaitsMethod() || msg.isBlocked() {
+		return false
+	}
+	return !crashes.Delayed(&msg.MessageRecord) || msg.GetFailures() >= manyFailures
+}
+
+// putOff reports whether the last run of a message has ended in retryAfter.
+func (msg *message) putOff() bool {
+	return msg.GetFailures() == 1 && msg.GetFailure() == "" && !msg.awaitsAttempt()
+}
+
+// retryAfter keeps a message whose handler has said "not now". Like a failed message, it holds back the later ones of its
+// sender. But it has no error, so it is not reported. Its record is not written again, because it does no harm to ask
+// the handler once more after a load.
+func (ml *mail) retryAfter(g *grain, ib *inbox, msg *message, delay time.Duration) {
+	s, q, hadFailed := ml.shard, msg.queue, msg.GetFailure() != ""
+	msg.Failures, msg.Failure = 1, ""
+	msg.NextAtMs = ceilMillis(time.UnixMilli(s.now()).Add(delay))
+	if q != nil {
+		if q.putOffs >= lineFrom {
+			ib.held.noteRefusal(min(msg.GetNextAtMs(), s.now()+lineRest))
+		}
+		ib.queues.setPutOffs(q, min(q.putOffs+1, lineFrom))
+	}
+	if q == nil || hadFailed {
+		ml.markChanged(g, msg)
+		return
+	}
+	ml.noteChanged(g, ib, msg)
+	s.needsFlush = true
+	s.gate.markMailOnly(g) // the commit moves the timer
+}
+
+// spreadOut lengthens the delay for which a slow handler or a task has asked, if it waits in a crowd for another grain's limit.
+func (ml *mail) spreadOut(run *kind.SlowRun, e *failure.Error) *failure.Error {
+	limit, ok := run.PutOffBy()
+	if !ok {
+		return e
+	}
+	return e.After(ml.shard.rt.mail.crowds.Delay(limit, ml.shard.now(), e.RetryAfter))
+}
+
+// noteRefusal counts a try of the line, which may then rest until the given time.
+func (h *heldQueues) noteRefusal(until int64) {
+	h.refusals++
+	if h.refusals == lineTries {
+		h.refusals, h.restsUntil = 0, until
+	}
+}
+
+// stallsAt returns the time from which the sender of a queue need not wait for it, unless its first message succeeds by then.
+// The messages that are put off wait their turn, so they stall only if none of them passes.
+func (ml *mail) stallsAt(ib *inbox, q *senderQueue) int64 {
+	switch {
+	case q.stalled:
+		return 0
+	case q.held && q.first().putOff():
+		return ml.stallAfter(ib, ib.held.expectedAt)
+	case q.failedAt != 0:
+		return ml.stallAfter(ib, q.failedAt)
+	default:
+		return messaging.Never
+	}
+}
+
+// barredBy returns the senders for which an inbox has no room if its held queues are too long. The caller may keep the list.
+func (ml *mail) barredBy(ib *inbox) *barredSenders {
+	now := ml.shard.now()
+	if b := ib.held.barred; b != nil && now < b.until && (!b.outdated || (ib.queues.count() > maxBarred && now < b.listedAt+barredAge)) {
+		return b
+	}
+	b := &barredSenders{until: messaging.Never, listedAt: now}
+	for q := range ib.queues.all {
+		if len(b.all) == maxBarred {
+			break
+		}
+		if !q.held {
+			continue
+		}
+		if at := ml.stallsAt(ib, q); at > now {
+			from := q.first().sender()
+			b.all = append(b.all, messaging.GrainAt(kind.Address{Kind: from.kind, Key: from.key}))
+			b.until = min(b.until, at)
+		}
+	}
+	ib.held.barred = b
+	return b
+}
