@@ -86,6 +86,9 @@ func (g *grain) audit(a *audit) {
 		if x.hold != nil {
 			a.parked += x.hold.calls.len()
 		}
+		if x.inbox != nil {
+			x.inbox.auditQueues(a)
+		}
 		a.require("extra.pins", x.pins >= 0)
 		a.require("extra.busyCalls", x.busyCalls.len() == 0 || g.is(busy))
 	}

@@ -71,6 +71,8 @@ func TestAuditNotices(t *testing.T) {
 		"dedupTable.changed":    func() { s.dedup.table(g).changed = []*dedupEntry{{}} },
 		"guardTable.changed":    func() { g.extras().guards = &guardTable{changed: true} },
 		"inbox.changed":         func() { g.ownInbox().changed = []*message{{}} },
+		"inbox.queues":          func() { g.ownInbox().queues.volume.n++ },
+		"inbox.held":            func() { g.ownInbox().held.volume.n++ },
 		"waits.slow":            func() { s.waits.slow.running = []*slowCall{{}} },
 		"watches.committing":    func() { s.watches.topicSet.Encode(nil, nil) },
 		"timers.committing":     func() { s.timers.Put(new(commit.Buffer), record.TimerKey{Due: 1}) },

@@ -13,15 +13,15 @@ import (
 // which all senders need. So they share a much lower limit, beyond which the inbox bars their senders until they stall.
 //
 // Thousands of senders can be put off until the same time, at which only one may pass. So a message that is put off a second
-// time joins the line, whose messages are tried only as long as some of them pass. After lineTries refusals in a row, the
-// line rests until the time that the handler has named, or for lineRest if that is sooner, because the grain may have
-// several limits. The cost of a pass thus does not depend on the length of the line.
+// time joins the crowd, whose messages are tried only as long as some of them pass. After crowdTries refusals in a row, the
+// crowd rests until the time that the handler has named, or for crowdRest if that is sooner, because the grain may have
+// several limits. The cost of a pass thus does not depend on the size of the crowd.
 
 const (
-	// lineFrom is the number of times that a message is put off before it joins the line.
-	lineFrom  = 2
-	lineTries = 8
-	lineRest  = int64(time.Second / time.Millisecond)
+	// crowdFrom is the number of times that a message is put off before it joins the crowd.
+	crowdFrom  = 2
+	crowdTries = 8
+	crowdRest  = int64(time.Second / time.Millisecond)
 	// maxBarred limits the senders that an inbox bars. The others can still fill it.
 	maxBarred = 1000
 	// barredAge is the time in milliseconds for which a list of maxBarred senders is used after it has become outdated.
@@ -35,7 +35,7 @@ type heldQueues struct {
 	// expectedAt is when a held message last passed. If isExtended is set, it is instead when the next one was told to return.
 	expectedAt int64
 	isExtended bool
-	// refusals counts the tries of the line since its last pass or rest, and restsUntil is the end of that rest.
+	// refusals counts the tries of the crowd since its last pass or rest, and restsUntil is the end of that rest.
 	refusals   int
 	restsUntil int64
 }
@@ -122,10 +122,10 @@ func (ml *mail) retryAfter(g *grain, ib *inbox, msg *message, delay time.Duratio
 	msg.Failures, msg.Failure = 1, ""
 	msg.NextAtMs = ceilMillis(time.UnixMilli(s.now()).Add(delay))
 	if q != nil {
-		if q.putOffs >= lineFrom {
-			ib.held.noteRefusal(min(msg.GetNextAtMs(), s.now()+lineRest))
+		if q.putOffs >= crowdFrom {
+			ib.held.noteRefusal(min(msg.GetNextAtMs(), s.now()+crowdRest))
 		}
-		ib.queues.setPutOffs(q, min(q.putOffs+1, lineFrom))
+		ib.queues.setPutOffs(q, min(q.putOffs+1, crowdFrom))
 	}
 	if q == nil || hadFailed {
 		ml.markChanged(g, msg)
@@ -145,10 +145,10 @@ func (ml *mail) spreadOut(run *kind.SlowRun, e *failure.Error) *failure.Error {
 	return e.After(ml.shard.rt.mail.crowds.Delay(limit, ml.shard.now(), e.RetryAfter))
 }
 
-// noteRefusal counts a try of the line, which may then rest until the given time.
+// noteRefusal counts a try of the crowd, which may then rest until the given time.
 func (h *heldQueues) noteRefusal(until int64) {
 	h.refusals++
-	if h.refusals == lineTries {
+	if h.refusals == crowdTries {
 		h.refusals, h.restsUntil = 0, until
 	}
 }

@@ -32,7 +32,7 @@ func (ib *inbox) firstQueued() (msg *message, due int64) {
 	if q := ib.queues.ready.top(); q != nil {
 		msg, due = q.first(), q.due
 	}
-	if q := ib.queues.line.top(); q != nil {
+	if q := ib.queues.crowd.top(); q != nil {
 		if at := max(q.due, ib.held.restsUntil); msg == nil || at <= due {
 			return q.first(), at
 		}

@@ -229,21 +229,17 @@ func (ml *mail) spillQueue(g *grain, ib *inbox, q *senderQueue) {
 		}
 		if sp == nil {
 			sp = ib.ownOverflow().extendDown(msg.sender(), msg.number, ml.shard.numbers.next())
+			if q.first().mayOverflow(g) {
+				sp.inMemory = 1
+			}
 		}
-		sp.inMemory = 2 // count subtracts this message, and must not find that the first has left
+		sp.inMemory++ // for count
 		ib.count(g, msg, -1)
 		ib.countQueued(q, msg, -1)
 		msg.queue = nil
 		ib.overflow.add(sp, msg)
 	}
-	if sp == nil {
-		return
-	}
 	q.messages, q.inline[0] = staying, nil
-	if !q.first().mayOverflow(g) {
-		sp.inMemory = 0
-		ib.overflow.note(sp)
-	}
 }
 
 // markStuck marks the span of a sender, and reports whether it has one that was not marked.

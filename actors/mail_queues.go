@@ -28,7 +28,7 @@ type senderQueue struct {
 	index int32
 
 	// The remaining fields describe the first message; see mail_held.go.
-	putOffs  uint8 // how often in a row it has been told "not now", up to lineFrom
+	putOffs  uint8 // how often in a row it has been told "not now", up to crowdFrom
 	held     bool
 	stalled  bool
 	failedAt int64 // about the time of its first failure, by the shard's clock, or 0
@@ -77,26 +77,26 @@ func (h *queueHeap) top() *senderQueue {
 // senderQueues has all queues of an inbox. The zero value is empty.
 type senderQueues struct {
 	volume volume // of all messages
-	// Each queue is in one of the heaps. The line has those that have been put off repeatedly; see mail_held.go.
-	ready, line queueHeap
-	byPeer      map[string][]*senderQueue // nil until there are more than unindexedQueues
-	spare       *senderQueue              // an empty queue, or nil
+	// Each queue is in one of the heaps. The crowd has those that have been put off repeatedly; see mail_held.go.
+	ready, crowd queueHeap
+	byPeer       map[string][]*senderQueue // nil until there are more than unindexedQueues
+	spare        *senderQueue              // an empty queue, or nil
 }
 
 const unindexedQueues = 8
 
-func (qs *senderQueues) count() int { return len(qs.ready) + len(qs.line) }
+func (qs *senderQueues) count() int { return len(qs.ready) + len(qs.crowd) }
 
 func (qs *senderQueues) heapOf(q *senderQueue) *queueHeap {
-	if q.putOffs >= lineFrom {
-		return &qs.line
+	if q.putOffs >= crowdFrom {
+		return &qs.crowd
 	}
 	return &qs.ready
 }
 
 // all yields the queues, which must not change meanwhile.
 func (qs *senderQueues) all(yield func(*senderQueue) bool) {
-	for _, h := range [...]queueHeap{qs.ready, qs.line} {
+	for _, h := range [...]queueHeap{qs.ready, qs.crowd} {
 		for _, q := range h {
 			if !yield(q) {
 				return
@@ -124,7 +124,7 @@ func byNumber(a, b *message) int { return cmp.Compare(a.number, b.number) }
 // from returns the queues that have a peer.
 func (qs *senderQueues) from(peer string) iter.Seq[*senderQueue] {
 	return func(yield func(*senderQueue) bool) {
-		candidates := [...][]*senderQueue{qs.ready, qs.line}
+		candidates := [...][]*senderQueue{qs.ready, qs.crowd}
 		if qs.byPeer != nil {
 			candidates = [...][]*senderQueue{qs.byPeer[peer], nil}
 		}
@@ -203,7 +203,7 @@ func (qs *senderQueues) close(q *senderQueue) {
 	qs.spare = q
 }
 
-// setPutOffs moves a queue to the line, or back, if necessary. The caller must rank it.
+// setPutOffs moves a queue to the crowd, or back, if necessary. The caller must rank it.
 func (qs *senderQueues) setPutOffs(q *senderQueue, n uint8) {
 	was := qs.heapOf(q)
 	q.putOffs = n
@@ -211,6 +211,24 @@ func (qs *senderQueues) setPutOffs(q *senderQueue, n uint8) {
 		heap.Remove(was, int(q.index))
 		heap.Push(to, q)
 	}
+}
+
+// auditQueues checks the totals and the places of the queues.
+func (ib *inbox) auditQueues(a *audit) {
+	if ib.queues.count() > auditLimit {
+		return
+	}
+	all, held := 0, 0
+	for q := range ib.queues.all {
+		inHeap := (*ib.queues.heapOf(q))[q.index] == q
+		a.require("inbox.queues", inHeap && q.volume.n == len(q.messages) && q.first().queue == q)
+		all += q.volume.n
+		if q.held {
+			held += q.volume.n
+		}
+	}
+	a.require("inbox.queues", all == ib.queues.volume.n)
+	a.require("inbox.held", held == ib.held.volume.n)
 }
 
 // enqueue adds a message to the queue of its sender.
@@ -273,7 +291,7 @@ func (ib *inbox) rank(q *senderQueue) {
 	if q.wait != nil || msg.standsAside() || msg.GetMethod() == fanout.MethodRefused || ib.overflow.precedes(msg) {
 		q.due = messaging.NoTurn
 	}
-	if q.putOffs >= lineFrom { // a grain may have several limits, and a few tries should reach them all
+	if q.putOffs >= crowdFrom { // a grain may have several limits, and a few tries should reach them all
 		q.tie *= golden
 	}
 	heap.Fix(ib.queues.heapOf(q), int(q.index))

@@ -58,11 +58,7 @@ type waitingTasks struct {
 
 // hasManyTasks reports whether the turn of a message must wait before it starts another task.
 func (ml *mail) hasManyTasks(g *grain, ib *inbox) bool {
-	if !ib.tasks.reachesMailLimit() {
-		ib.tasks.stalled = false
-		return false
-	}
-	return !ml.tasksHaveStalled(g, ib)
+	return ib.tasks.reachesMailLimit() && !ml.tasksHaveStalled(g, ib)
 }
 
 // tasksHaveStalled reports whether the limit on a grain's tasks is lifted. They cannot wait on disk, so that needs memory.
