@@ -109,7 +109,7 @@ func (s *shard) checksActive() bool { return s.restricted || s.rt.overload.Activ
 
 // checksApply is like checksActive for one grain. Only read-only mode applies to the built-in kinds.
 func (s *shard) checksApply(g *grain) bool {
-	return s.checksActive() && (g.kind.detaches || s.errReadOnly != nil)
+	return s.checksActive() && (g.kind.userCode || s.errReadOnly != nil)
 }
 
 // update must be called between turns when the shard's blocks or the node's contained handlers have changed.

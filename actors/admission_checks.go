@@ -147,7 +147,7 @@ func (ad *admission) checkCrashes(r *admissionRequest) admissionResult {
 func (ad *admission) mayNeedMark(g *grain, resent bool) bool {
 	s := ad.shard
 	watched := g.is(suspected) && s.suspects.watch(g)
-	return g.kind.detaches && (watched || resent) && s.crashes.Active()
+	return g.kind.userCode && (watched || resent) && s.crashes.Active()
 }
 
 // markOperation asks the crash ledger about an operation, unless its handler has already run.

@@ -62,7 +62,7 @@ const largeBatch = 32
 // worthWorker reports whether the batch should not occupy its host, which reads all calls of a connection. If
 // replies wait for commits, the host could not send them at the end of the batch anyway.
 func (b *commandBatch) worthWorker() bool {
-	return b.rt.gated && len(b.places) >= largeBatch && parallel.Enabled()
+	return b.rt.durable && len(b.places) >= largeBatch && parallel.Enabled()
 }
 
 // Start implements op.Job.
@@ -75,7 +75,7 @@ const quickCommand = 2 * time.Microsecond
 // Allowance implements op.Job. If replies wait for commits, workers are cheaper for a large batch, because
 // the commits then grow larger.
 func (d *batchDispatch) Allowance() time.Duration {
-	if d.batch.rt.gated {
+	if d.batch.rt.durable {
 		return 0
 	}
 	return time.Duration(len(d.batch.places)) * quickCommand

@@ -127,7 +127,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	changed, err := s.runHandler(g, s.current, nil, nil)
 	if err != nil {
 		if needsOperation(err) {
-			if cmd.Method.Write && g.is(keeps) {
+			if cmd.Method.Write && g.is(hasCollections) {
 				r.leaveRest() // so that the slice's later writes do not overtake one that has missed an entry
 			}
 			return false
@@ -149,7 +149,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 		s.needsFlush = true
 	}
 	s.effects.apply(s, g, changed, before)
-	if s.rt.gated && g.is(dirty) {
+	if s.rt.durable && g.is(dirty) {
 		b.changes[place] = commandChange{g, client}
 	}
 	cmd.Node, cmd.Epoch = s.rt.cfg.Node, s.ownership.epoch()

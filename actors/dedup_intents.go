@@ -293,6 +293,6 @@ func (d *dedup) remove(g *grain, id string) {
 	e.record = nil
 	e.users++
 	e.table.changed = append(e.table.changed, e)
-	d.shard.gate.markMailOnly(g)
+	d.shard.gate.markDirtyExceptState(g)
 	d.shard.gate.charge(recordOverhead + len(g.key) + len(id))
 }

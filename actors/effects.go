@@ -324,13 +324,13 @@ func (e *effects) decode(s *shard, g *grain, from *storev1.Effects, state State)
 		e.marks, _ = record.DecodeMarks(from.GetGuards()) // encode has written the record
 	}
 	if l := from.GetListing(); l != nil {
-		g.set(listed)
+		g.set(indexed)
 		found := kind.Listing{Empty: l.GetEmpty(), Tracked: l.GetTracked()}
 		found.Entries = append(e.indexEntries.found.Entries[:0], l.GetEntries()...)
 		e.indexEntries = pendingIndexEntries{computed: true, changed: true, found: found}
 	}
 	if changes := from.GetCollections(); changes != nil {
-		g.set(keeps)
+		g.set(hasCollections)
 		e.useEntries(s.collections.open(g))
 		e.entries.Restore(changes)
 	}

@@ -25,7 +25,7 @@ func (s *shard) isDue(g *grain) bool {
 	if due == 0 {
 		return false
 	}
-	if g.kind.detaches { // the program's handlers can make a batch long
+	if g.kind.userCode { // the program's handlers can make a batch long
 		s.clock.catchUp()
 	}
 	return due <= s.now()
@@ -46,7 +46,7 @@ func (s *shard) expire(g *grain, c *call) error {
 	if !s.isDue(g) || g.is(held|busy) {
 		return nil
 	}
-	if g.kind.detaches {
+	if g.kind.userCode {
 		if c.finished { // the call is a read that has run before the due time
 			return nil
 		}
@@ -144,7 +144,7 @@ func (s *shard) runExpiry(g *grain, rerun *slowCall) error {
 	if rerun != nil {
 		s.turnArg.Ended = rerun.handler
 		s.effects.useEntries(rerun.entries)
-	} else if g.is(keeps) {
+	} else if g.is(hasCollections) {
 		s.effects.useEntries(s.collections.open(g))
 	}
 	changed, err := s.effects.run(g, nil, nil, s.indexes.maintains(g))

@@ -46,15 +46,15 @@ const (
 	mailOnly
 	// awaited means that the grain is in parkedCalls.grains.
 	awaited
-	// keeps means that the grain's kind declares collections, or that the grain has stored
+	// hasCollections means that the grain's kind declares collections, or that the grain has stored
 	// collections.
-	keeps
+	hasCollections
 	// mayHaveLocals means that the grain has run a slow handler, or that its kind has tasks. Both
 	// can open local values.
 	mayHaveLocals
-	// listed means that the grain's kind declares indexes or tracks its changes, or that the grain has
+	// indexed means that the grain's kind declares indexes or tracks its changes, or that the grain has
 	// a stored header.
-	listed
+	indexed
 	// held means that a transaction has reserved the grain, so even reads have to wait; see extra.hold.
 	held
 	// suspected means that the grain's handlers may need a mark before they run; see suspects.watch.
@@ -67,7 +67,7 @@ const (
 
 // readyFlags are the flags that do not delay a turn. Any other flag sends a grain's calls through
 // shard.dispatch, instead of a batch or the fast path.
-const readyFlags = dirty | committing | touched | watched | mailOnly | awaited | keeps | mayHaveLocals | listed | recordless
+const readyFlags = dirty | committing | touched | watched | mailOnly | awaited | hasCollections | mayHaveLocals | indexed | recordless
 
 // extra holds the fields that few grains use.
 type extra struct {

@@ -93,7 +93,7 @@ func (gs *guards) set(g *grain, marks []record.GuardMark) {
 	gs.shard.residents.charge(len(marks) - len(t.marks))
 	t.marks = marks
 	t.changed = true
-	gs.shard.gate.markMailOnly(g)
+	gs.shard.gate.markDirtyExceptState(g)
 	for _, m := range marks {
 		gs.shard.gate.charge(guardOverhead + len(m.Lock))
 	}

@@ -212,7 +212,7 @@ func (c *call) asksRuntime() bool {
 func (hs *holds) answerForHeld(g *grain, c *call) (changed bool, err error) {
 	s := hs.shard
 	s.effects.discard() // not even a fencing token may change
-	if c.asksRuntime() && g.kind.detaches {
+	if c.asksRuntime() && g.kind.userCode {
 		return s.aboutGrain(g, c)
 	}
 	if invariants.Enabled {

@@ -15,12 +15,12 @@ import (
 type kindInfo struct {
 	kind Kind
 
-	parks    bool // the kind's calls may wait for a wake-up
-	userCode bool // the kind's handlers are the user's code
-	plain    bool // the kind's calls never wait for a wake-up, and the kind has no switches and is not a Composer
-	keeps    bool // the kind declares collections, or may have done so before it was dropped
-	tasks    bool // the kind has tasks
-	slow     bool // the kind has slow handlers
+	parks          bool // the kind's calls may wait for a wake-up
+	userCode       bool // the kind's handlers are the user's code
+	plain          bool // the kind's calls never wait for a wake-up, and the kind has no switches and is not a Composer
+	hasCollections bool // the kind declares collections, or may have done so before it was dropped
+	tasks          bool // the kind has tasks
+	slow           bool // the kind has slow handlers
 
 	repeatable []string // the write methods that are harmless to run twice
 	switches   []string // the methods that must succeed on a full disk
@@ -48,9 +48,9 @@ func newKindInfo(k Kind) kindInfo {
 		info.parks = len(waiter.Waiting()) > 0
 	}
 	_, info.userCode = state.(kind.Detacher)
-	_, info.keeps = k.(catalog.Dropped)
+	_, info.hasCollections = k.(catalog.Dropped)
 	if keeper, ok := k.(kind.Keeper); ok {
-		info.keeps = len(keeper.Collections()) > 0
+		info.hasCollections = len(keeper.Collections()) > 0
 	}
 	if declarer, ok := k.(kind.Declarer); ok {
 		for _, m := range declarer.API().Methods {
@@ -140,7 +140,7 @@ func taskNames(k Kind) []string {
 
 // keepsCollections reports whether any kind declares collections.
 func (t kindTable) keepsCollections() bool {
-	return slices.ContainsFunc(t, func(k kindInfo) bool { return k.keeps })
+	return slices.ContainsFunc(t, func(k kindInfo) bool { return k.hasCollections })
 }
 
 // needsSlots reports whether any kind has tasks or slow handlers.
@@ -175,7 +175,7 @@ func logWarnings(log *slog.Logger, kinds []Kind) {
 
 // HasPasses reports whether any kind may need a pass, because it declares an index or a collection, or tracks its changes.
 func (r *Runtime) HasPasses() bool {
-	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.keeps || (k.indexer != nil && len(k.indexer.Indexes()) > 0) })
+	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.hasCollections || (k.indexer != nil && len(k.indexer.Indexes()) > 0) })
 }
 
 // replyVersion returns the version with which the reply to a command is kept.

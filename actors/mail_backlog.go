@@ -73,8 +73,8 @@ func (ml *mail) noteBacklog(g *grain, ib *inbox) {
 	now.Slows, now.Large = fullness >= slowingFullness, fullness >= largeFullness
 	now.Line = ib.waits.line()
 	if held := ib.held.volume; held.n >= limits.Backlog || held.bytes >= mailBytes || (held.n > 0 && o != nil) {
-		barred := ml.barredBy(ib)
-		now.Barred, times.Stuck = barred.all, min(times.Stuck, barred.until)
+		blocked := ml.barredBy(ib)
+		now.Blocked, times.Stuck = blocked.all, min(times.Stuck, blocked.until)
 	}
 	if ib.held.volume.n > n/2 { // the messages that pass a failing one do not shorten the backlog
 		times.Moved = 0
@@ -114,7 +114,7 @@ func (ml *mail) refuseBacklogged(g *grain, sent []kind.Message, c *call) error {
 			return caller == to || backlog.Awaits(caller)
 		}
 		switch {
-		case backlog.Messages == 0 && len(backlog.Barred) == 0, slices.ContainsFunc(c.callers(), isAwaited):
+		case backlog.Messages == 0 && len(backlog.Blocked) == 0, slices.ContainsFunc(c.callers(), isAwaited):
 		case backlog.Slows:
 			return ml.overloaded("about %d messages are waiting at %s/%s, which does not keep up; run quern grain show to see why",
 				backlog.Messages, rt.catalog.CurrentName(to.Kind), to.Key)

@@ -76,8 +76,8 @@ func (ml *mail) endInbox(g *grain, ib *inbox, kindIndex int) {
 	if ib.size() > 0 && s.rt.mail.notices.first(notice{kind: name, method: "$end"}) {
 		s.rt.log.Info("canceling the reminders and tasks of a dropped kind, and returning its messages", slog.String("kind", name))
 	}
-	s.gate.markMailOnly(g) // the commit deletes the timer
-	s.gate.requireAll()    // a message must leave the inbox together with its refusal
+	s.gate.markDirtyExceptState(g) // the commit deletes the timer
+	s.gate.requireAll()            // a message must leave the inbox together with its refusal
 	ib.ending = false
 	for msg := range ib.remaining {
 		ml.endMessage(g, ib, msg)

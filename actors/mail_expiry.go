@@ -218,7 +218,7 @@ func (ml *mail) awaitReminders(g *grain) error {
 	case ml.scheduleExpiring(g):
 	case last.wait != nil:
 		return refuse(failure.Overloaded, "waits until a recipient has room").After(time.Second)
-	case last.putOff():
+	case last.deferred():
 		left := max(last.GetNextAtMs()-s.now(), 1)
 		return refuse(failure.Overloaded, "was put off").After(time.UnixMilli(left).Sub(time.UnixMilli(0))) // Sub saturates
 	default:

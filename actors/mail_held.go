@@ -22,16 +22,16 @@ const (
 	crowdFrom  = 2
 	crowdTries = 8
 	crowdRest  = int64(time.Second / time.Millisecond)
-	// maxBarred limits the senders that an inbox bars. The others can still fill it.
-	maxBarred = 1000
-	// barredAge is the time in milliseconds for which a list of maxBarred senders is used after it has become outdated.
+	// maxBlocked limits the senders that an inbox bars. The others can still fill it.
+	maxBlocked = 1000
+	// barredAge is the time in milliseconds for which a list of maxBlocked senders is used after it has become outdated.
 	barredAge = 100
 )
 
 // heldQueues describes the held queues of an inbox.
 type heldQueues struct {
-	volume volume         // of all their messages
-	barred *barredSenders // a cache, or nil
+	volume  volume         // of all their messages
+	blocked *barredSenders // a cache, or nil
 	// expectedAt is when a held message last passed. If isExtended is set, it is instead when the next one was told to return.
 	expectedAt int64
 	isExtended bool
@@ -55,19 +55,19 @@ func (ml *mail) noteHeld(ib *inbox, msg *message) {
 		return
 	}
 	switch {
-	case msg.putOff() && !ib.held.isExtended:
+	case msg.deferred() && !ib.held.isExtended:
 		now := ml.shard.now()
 		ib.held.expectedAt = min(max(msg.GetNextAtMs(), now), now+ml.patience())
 		ib.held.isExtended = true
 	case msg.GetFailure() != "" && q.failedAt == 0:
 		q.failedAt = max(1, ml.shard.now())
 	}
-	if !msg.putOff() && q.putOffs > 0 {
+	if !msg.deferred() && q.putOffs > 0 {
 		ib.queues.setPutOffs(q, 0)
 		ib.rank(q)
 	}
 	// Returned messages and the entries of feeds have their own limits.
-	ib.setHeld(q, (msg.failsItself() || msg.putOff()) && msg.GetRefusal() == nil && !msg.ofFeed())
+	ib.setHeld(q, (msg.failsItself() || msg.deferred()) && msg.GetRefusal() == nil && !msg.ofFeed())
 }
 
 func (ib *inbox) setHeld(q *senderQueue, held bool) {
@@ -80,8 +80,8 @@ func (ib *inbox) setHeld(q *senderQueue, held bool) {
 	} else {
 		ib.held.volume.add(q.volume, -1)
 	}
-	if ib.held.barred != nil {
-		ib.held.barred.outdated = true
+	if ib.held.blocked != nil {
+		ib.held.blocked.outdated = true
 	}
 }
 
@@ -109,8 +109,8 @@ func (msg *message) failsItself() bool {
 	return !crashes.Delayed(&msg.MessageRecord) || msg.GetFailures() >= manyFailures
 }
 
-// putOff reports whether the last run of a message has ended in retryAfter.
-func (msg *message) putOff() bool {
+// deferred reports whether the last run of a message has ended in retryAfter.
+func (msg *message) deferred() bool {
 	return msg.GetFailures() == 1 && msg.GetFailure() == "" && !msg.awaitsAttempt()
 }
 
@@ -133,7 +133,7 @@ func (ml *mail) retryAfter(g *grain, ib *inbox, msg *message, delay time.Duratio
 	}
 	ml.noteChanged(g, ib, msg)
 	s.needsFlush = true
-	s.gate.markMailOnly(g) // the commit moves the timer
+	s.gate.markDirtyExceptState(g) // the commit moves the timer
 }
 
 // spreadOut lengthens the delay for which a slow handler or a task has asked, if it waits in a crowd for another grain's limit.
@@ -159,7 +159,7 @@ func (ml *mail) stallsAt(ib *inbox, q *senderQueue) int64 {
 	switch {
 	case q.stalled:
 		return 0
-	case q.held && q.first().putOff():
+	case q.held && q.first().deferred():
 		return ml.stallAfter(ib, ib.held.expectedAt)
 	case q.failedAt != 0:
 		return ml.stallAfter(ib, q.failedAt)
@@ -171,12 +171,12 @@ func (ml *mail) stallsAt(ib *inbox, q *senderQueue) int64 {
 // barredBy returns the senders for which an inbox has no room if its held queues are too long. The caller may keep the list.
 func (ml *mail) barredBy(ib *inbox) *barredSenders {
 	now := ml.shard.now()
-	if b := ib.held.barred; b != nil && now < b.until && (!b.outdated || (ib.queues.count() > maxBarred && now < b.listedAt+barredAge)) {
+	if b := ib.held.blocked; b != nil && now < b.until && (!b.outdated || (ib.queues.count() > maxBlocked && now < b.listedAt+barredAge)) {
 		return b
 	}
 	b := &barredSenders{until: messaging.Never, listedAt: now}
 	for q := range ib.queues.all {
-		if len(b.all) == maxBarred {
+		if len(b.all) == maxBlocked {
 			break
 		}
 		if !q.held {
@@ -188,6 +188,6 @@ func (ml *mail) barredBy(ib *inbox) *barredSenders {
 			b.until = min(b.until, at)
 		}
 	}
-	ib.held.barred = b
+	ib.held.blocked = b
 	return b
 }

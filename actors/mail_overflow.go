@@ -153,7 +153,7 @@ func (ml *mail) keepArrival(g *grain, ib *inbox, msg *message) (inMemory bool) {
 
 // leaveInStore reports whether the newest message of an inbox must stay out of memory, and then adds it to a span.
 func (ml *mail) leaveInStore(g *grain, ib *inbox, msg *message) bool {
-	if !ml.shard.rt.gated || !msg.mayOverflow(g) {
+	if !ml.shard.rt.durable || !msg.mayOverflow(g) {
 		return false
 	}
 	sp := ib.overflow.spanOf(msg)
@@ -192,7 +192,7 @@ const (
 // that cannot run.
 func (ml *mail) spill(g *grain, ib *inbox) {
 	s := ml.shard
-	if !s.rt.gated {
+	if !s.rt.durable {
 		return
 	}
 	now, weight, anyStalled := s.now(), ib.weight(), false

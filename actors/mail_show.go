@@ -54,7 +54,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		reply.Reply = []byte("{}")
 		err := s.crashes.Release(g.storedAddress())
 		if err == nil {
-			s.gate.markMailOnly(g) // so that the reply waits for the commit
+			s.gate.markDirtyExceptState(g) // so that the reply waits for the commit
 		}
 		return false, err
 	}
@@ -78,7 +78,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 			ml.retry(g, ib, msg, c.kindIndex)
 		}
 		reply.Reply = []byte("{}")
-		s.gate.markMailOnly(g) // so that the reply waits for the commit
+		s.gate.markDirtyExceptState(g) // so that the reply waits for the commit
 		return true, nil
 	}
 	if to, e, found := ml.findOutgoing(g, id); found && command.GetMethod() == invoke.GrainDrop {
@@ -132,7 +132,7 @@ func (ml *mail) dropOutgoing(g *grain, to uint32, e outgoing) error {
 	if err != nil {
 		return failure.New(failure.Overloaded, "message %s is being sent; try again", id).After(time.Second)
 	}
-	s.gate.markMailOnly(g) // so that the reply waits for the commit
+	s.gate.markDirtyExceptState(g) // so that the reply waits for the commit
 	return nil
 }
 
@@ -237,7 +237,7 @@ func (ml *mail) describe(g *grain, msg *message) inspect.MessageInfo {
 		one.Status = "queued"
 	case msg.GetRefusal() != nil:
 		one.Status, one.Why = "refused", record.RefusalOf(msg.GetRefusal()).Error()
-	case msg.putOff():
+	case msg.deferred():
 		one.Failures = 0
 		if !g.is(busy) { // otherwise this may be the first run of its slow handler
 			one.Why = `its handler has said "not now"`

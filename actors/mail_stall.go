@@ -19,7 +19,7 @@ func (ml *mail) patience() int64 { return patienceFactor * ml.shard.rt.cfg.Mail.
 // does not count.
 func (ml *mail) stallAfter(ib *inbox, expected int64) int64 {
 	s := ml.shard
-	if s.outbox.Paused() || (!s.rt.gated && ml.exhaustsMemory(ib)) {
+	if s.outbox.Paused() || (!s.rt.durable && ml.exhaustsMemory(ib)) {
 		return messaging.Never
 	}
 	return max(expected, ml.resumedAt) + s.rt.cfg.Mail.Stuck.Milliseconds()

@@ -317,7 +317,7 @@ func (m *turnMeter) traceCommit(c *call, result error) {
 // The span ends when the slice is answered.
 func (m *turnMeter) traceCommand(p *commandSlice, cmd *op.Command, flags grainFlags) {
 	rt, result := m.shard.rt, cmd.Err
-	if !rt.gated || flags&(dirty|committing) == 0 || tracing.Unsampled(cmd.Info) {
+	if !rt.durable || flags&(dirty|committing) == 0 || tracing.Unsampled(cmd.Info) {
 		return
 	}
 	span := rt.cfg.Tracer.Commit(cmd.Info)

@@ -217,7 +217,7 @@ func (o *ownership) epochBefore(epoch uint64) uint64 {
 // activate starts serving the shard under a new epoch, which is already durable.
 func (o *ownership) activate(epoch uint64, lastTime int64) {
 	s := o.shard
-	if s.rt.gated {
+	if s.rt.durable {
 		s.previousEpoch = o.epochBefore(epoch)
 	}
 	o.durableEpoch.Store(epoch)
@@ -243,7 +243,7 @@ func (o *ownership) reload(err error) {
 	case o.phase != serving:
 		return
 	}
-	if o.term != nil && !s.rt.gated {
+	if o.term != nil && !s.rt.durable {
 		o.releaseAfterDefect(err)
 		return
 	}
@@ -392,7 +392,7 @@ func (r *Runtime) refuseDeferred(now time.Time) {
 	}
 	for _, s := range r.shards {
 		s.box.post(func() {
-			if raise := s.transitions.liveRaise; raise != nil && raise.own && r.gated {
+			if raise := s.transitions.liveRaise; raise != nil && raise.own && r.durable {
 				s.ownership.reload(failure.New(failure.OutcomeUnknown, "the store is not responding; the operation may have been applied"))
 			}
 			if s.ownership.phase == raising {

@@ -105,7 +105,7 @@ func (r *Runtime) Revoke(shard uint32, epoch uint64) {
 // would fence those commits.
 func (r *Runtime) Raise(ctx context.Context, requests []storage.Raise) ([]storage.Raised, error) {
 	for i := range requests {
-		if r.gated {
+		if r.durable {
 			break
 		}
 		t := r.shards[requests[i].Shard].ownership.granted.Load()
@@ -160,7 +160,7 @@ func (o *ownership) serve(t *epochs.LeaseTerm, l Lease) {
 		}
 	}
 	o.term, o.refusal = t, nil
-	if !s.rt.gated {
+	if !s.rt.durable {
 		s.gate.force()
 	}
 	o.activate(l.Epoch, l.Time)
@@ -174,7 +174,7 @@ func (o *ownership) revoke(t *epochs.LeaseTerm) {
 	}
 	switch {
 	case o.term != t, o.phase == draining:
-	case o.shard.rt.gated || o.phase == raising:
+	case o.shard.rt.durable || o.phase == raising:
 		o.endTerm(refusal)
 	default:
 		o.startDraining(refusal)

@@ -69,7 +69,7 @@ func (r *Runtime) Notices(ctx context.Context, in *quernv1.PeerServiceNoticesReq
 		return out, err
 	}
 	before := r.provenEpochs(ctx)
-	if !r.gated { // acknowledged writes may not have begun to commit
+	if !r.durable { // acknowledged writes may not have begun to commit
 		var served []*shard
 		for i, epoch := range before {
 			if epoch != 0 {

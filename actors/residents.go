@@ -58,11 +58,11 @@ func (r *residents) audit(a *audit) (complete bool) {
 		bytes += g.charged.bytes()
 		g.audit(a)
 	}
-	indexed := 0
+	found := 0
 	for i := range r.kinds {
-		indexed += r.kinds[i].grains.Len()
+		found += r.kinds[i].grains.Len()
 	}
-	a.require("residents.ring", indexed == len(r.ring))
+	a.require("residents.ring", found == len(r.ring))
 	a.require("residents.weight", weight == r.weight)
 	a.require("residents.bytes", bytes == r.bytes.total)
 	return true
@@ -76,18 +76,18 @@ func (g *grain) Key() string { return g.key }
 
 // kindGrains holds a shard's grains of one kind.
 type kindGrains struct {
-	grains   grainIndex
-	undo     State           // a copy of the state from before the turn
-	sized    bool            // the states are Sizers
-	undoes   bool            // the states are Undoers, and the field undo is their undo log
-	pins     bool            // the states are Pinners
-	detaches bool            // the states are Detachers
-	sends    bool            // the grains send messages, so their inboxes are loaded with them
-	keeps    bool            // the kind declares collections, whose heads are loaded with the grains
-	tasks    bool            // the kind has tasks
-	unstored bool            // the states have fields that are not stored
-	topics   live.TopicTable // topics outlive the eviction of their grains
-	kind     Kind
+	grains         grainIndex
+	undo           State           // a copy of the state from before the turn
+	sized          bool            // the states are Sizers
+	undoes         bool            // the states are Undoers, and the field undo is their undo log
+	pins           bool            // the states are Pinners
+	userCode       bool            // the states are Detachers
+	sends          bool            // the grains send messages, so their inboxes are loaded with them
+	hasCollections bool            // the kind declares collections, whose heads are loaded with the grains
+	tasks          bool            // the kind has tasks
+	unstored       bool            // the states have fields that are not stored
+	topics         live.TopicTable // topics outlive the eviction of their grains
+	kind           Kind
 
 	// These fields locate the kind's measurements; see package telemetry. With them, the struct fills one
 	// cache line.
@@ -99,12 +99,12 @@ func (r *residents) init(s *shard) {
 	r.kinds = make([]kindGrains, len(s.rt.kinds))
 	for i, k := range s.rt.kinds {
 		undo := k.kind.New()
-		r.kinds[i] = kindGrains{kind: k.kind, undo: undo, keeps: k.keeps, tasks: k.tasks}
+		r.kinds[i] = kindGrains{kind: k.kind, undo: undo, hasCollections: k.hasCollections, tasks: k.tasks}
 		of := &r.kinds[i]
 		_, of.sized = undo.(Sizer)
 		_, of.undoes = undo.(Undoer)
 		_, of.pins = undo.(Pinner)
-		_, of.detaches = undo.(kind.Detacher)
+		_, of.userCode = undo.(kind.Detacher)
 		of.unstored = kind.HasUnstored(undo)
 		of.firstSeries, of.firstSize = s.rt.methods.Locate(i)
 	}
@@ -204,8 +204,8 @@ func (r *residents) newGrain(k *kindGrains, key string) *grain {
 	if k.topics[key] != nil {
 		g.set(watched)
 	}
-	if k.keeps {
-		g.set(keeps)
+	if k.hasCollections {
+		g.set(hasCollections)
 	}
 	if k.tasks { // a task keeps running if a rollback drops its grain
 		g.set(mayHaveLocals)
@@ -383,7 +383,7 @@ func (r *residents) want(g *grain, guards, mail bool) {
 	r.load.requested++
 	l.wanted = append(l.wanted, wanted{
 		grain: g, lacksState: g.is(loading), guards: guards, inbox: mail,
-		mayHavePendingPurge: g.kind.detaches && r.shard.rt.Repeats.Possible(),
+		mayHavePendingPurge: g.kind.userCode && r.shard.rt.Repeats.Possible(),
 	})
 }
 

@@ -53,7 +53,7 @@ func (sp *suspects) await(c *call) { sp.waiting.add(&sp.shard.waiting, c) }
 // watch updates the flag suspected of a grain, and returns it.
 func (sp *suspects) watch(g *grain) bool {
 	g.clear(suspected)
-	if g.kind.detaches && sp.shard.crashes.Watches(g.storedAddress()) {
+	if g.kind.userCode && sp.shard.crashes.Watches(g.storedAddress()) {
 		g.set(suspected)
 	}
 	return g.is(suspected)
@@ -162,7 +162,7 @@ func normalJSON(data []byte) []byte {
 // handler needs none.
 func (sp *suspects) trace(g *grain, c *call, command proto.Message, msg *message) *crashes.Trace {
 	ledger := &sp.shard.crashes
-	if !g.kind.detaches || !ledger.Active() {
+	if !g.kind.userCode || !ledger.Active() {
 		return nil
 	}
 	if msg != nil {

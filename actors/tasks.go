@@ -101,7 +101,7 @@ func (ts *tasks) note(transition taskTransition) {
 // encode assigns the transitions since the last commit to the commit that is starting. The records belong
 // to the inboxes, which have been encoded already.
 func (ts *tasks) encode() {
-	if !ts.shard.rt.gated { // tasks.advance applies the transitions
+	if !ts.shard.rt.durable { // tasks.advance applies the transitions
 		return
 	}
 	for _, transition := range ts.changed {

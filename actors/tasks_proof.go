@@ -95,7 +95,7 @@ func (ts *tasks) adoptProof(inherited proof.Tasks, entries []record.QueuedTask) 
 // noteRead counts entries that the shard has read from its queue.
 func (ts *tasks) noteRead(entries int) {
 	ts.proof.read += entries
-	if ts.proof.read >= provedEvery && ts.shard.rt.gated && ts.provable() {
+	if ts.proof.read >= provedEvery && ts.shard.rt.durable && ts.provable() {
 		ts.changeProof()
 	}
 }

@@ -43,11 +43,11 @@ func (s *shard) moveTimer(f *commit.Buffer, g *grain, class byte, stored *int64,
 
 // encodeStateTimer adds to the commit the records that move the timer of a grain's state.
 func (s *shard) encodeStateTimer(f *commit.Buffer, g *grain) {
-	if g.is(mailOnly) && !g.kind.detaches {
+	if g.is(mailOnly) && !g.kind.userCode {
 		return
 	}
 	due := g.due()
-	if g.kind.detaches && g.timer != 0 && g.timer < due && g.timer > s.now() && g.state.Due() != 0 {
+	if g.kind.userCode && g.timer != 0 && g.timer < due && g.timer > s.now() && g.state.Due() != 0 {
 		return
 	}
 	s.moveTimer(f, g, record.TableState, &g.timer, due)
@@ -61,7 +61,7 @@ func (s *shard) stateTimerFired(g *grain, t *record.TimerKey) {
 	}
 	g.timer = t.Due
 	if g.timer != g.due() {
-		s.gate.markMailOnly(g)
+		s.gate.markDirtyExceptState(g)
 	}
 }
 
@@ -124,7 +124,7 @@ func (h timerHost) FireAwaited() {
 // longer has that due time. The turn keeps t, which must not change.
 func (s *shard) runDue(kindIndex int, t *record.TimerKey) {
 	g := s.residents.lookup(kindIndex, t.Key)
-	if t.Class == record.TableState && g != nil && !g.kind.detaches && g.flags&(loading|dirty|committing) == 0 && g.timer != t.Due {
+	if t.Class == record.TableState && g != nil && !g.kind.userCode && g.flags&(loading|dirty|committing) == 0 && g.timer != t.Due {
 		s.deleteTimer(t)
 		return
 	}
@@ -145,10 +145,10 @@ func (t *dueTimer) turn(s *shard, g *grain, c *call) {
 	if t.Class == record.TableDedup {
 		s.dedup.timerFired(g, t.Due)
 	}
-	if g.is(listed) && !g.is(held) {
+	if g.is(indexed) && !g.is(held) {
 		s.indexes.expire(g)
 	}
-	if t.Class == record.TableState && g.kind.detaches {
+	if t.Class == record.TableState && g.kind.userCode {
 		s.stateTimerFired(g, (*record.TimerKey)(t))
 	}
 	c.complete(nil)

@@ -221,7 +221,7 @@ func (tx *transactions) accept(c *call) {
 		if own != nil && st.Call != nil { // the grain may get a receipt
 			looksUp = s.dedup.mayBePurging(g)
 		}
-		inbox := keyimport.NeedsInbox(s.rt.kinds[st.KindIndex].indexer, in) || (g.kind.detaches && s.isDue(g))
+		inbox := keyimport.NeedsInbox(s.rt.kinds[st.KindIndex].indexer, in) || (g.kind.userCode && s.isDue(g))
 		if s.residents.needsLoad(g, st.Guarded() || len(in.GetGuards()) > 0, inbox) || looksUp {
 			last = g // loads run in the order of their requests, so this grain's load finishes last
 		}

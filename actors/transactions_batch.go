@@ -83,7 +83,7 @@ func (r *Runtime) submitTransactions(c *op.Commands, places []uint32) {
 	if len(q.others) > 0 {
 		r.submitSlices(c, q.others, nil) // a host takes only one job
 	}
-	worthWorker := r.gated && n >= largeBatch && parallel.Enabled() // see commandBatch.worthWorker
+	worthWorker := r.durable && n >= largeBatch && parallel.Enabled() // see commandBatch.worthWorker
 	if host == nil || worthWorker || !host.Take(q) {
 		q.Start()
 	}

@@ -24,7 +24,7 @@ type offShard struct {
 // newOffShard returns a run of the steps of k, which has just been created.
 func (tx *transactions) newOffShard(g *grain, c *call, k *stepRun) *offShard {
 	s := tx.shard
-	o := &offShard{stepRun: k, lists: g.is(listed)}
+	o := &offShard{stepRun: k, lists: g.is(indexed)}
 	o.effects.turn = &o.turn
 	tx.checkSteps(g, c, k, &o.effects)
 	if len(k.steps) > 0 && k.copyState(g, 0) {

@@ -150,7 +150,7 @@ func (tx *transactions) refuseWithoutCommit(own *grain, c *call, err error, tran
 // isProven reports whether a reply about a grain may leave now, in the middle of a quantum.
 func (s *shard) isProven(g *grain) bool {
 	term := s.ownership.leaseTerm()
-	return (!s.rt.gated || !g.is(dirty|committing)) && (term == nil || s.rt.leases.Valid(term))
+	return (!s.rt.durable || !g.is(dirty|committing)) && (term == nil || s.rt.leases.Valid(term))
 }
 
 // answerRefusal passes the error of refuseWithoutCommit to the home's gate, with the flags of the grains that are not proven yet.

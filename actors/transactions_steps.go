@@ -188,7 +188,7 @@ func (tx *transactions) checkSteps(g *grain, c *call, k *stepRun, e *effects) {
 		return
 	}
 	operation := slices.IndexFunc(k.steps, func(st *Step) bool { return st.Reply != nil })
-	if operation >= 0 && g.kind.undoes && !g.kind.detaches {
+	if operation >= 0 && g.kind.undoes && !g.kind.userCode {
 		name := k.steps[operation].Kind
 		k.fail(operation, failure.New(failure.UnknownMethod, "a transaction can use a %s only in a condition", name))
 	}
@@ -222,7 +222,7 @@ func (k *stepRun) copyState(g *grain, i int) bool {
 		state = g.kind.kind.New()
 		state.Assign(g.state)
 	}
-	k.target = &grain{key: g.key, kind: g.kind, state: state, extra: g.extra, flags: g.flags & (keeps | listed)}
+	k.target = &grain{key: g.key, kind: g.kind, state: state, extra: g.extra, flags: g.flags & (hasCollections | indexed)}
 	return true
 }
 
@@ -313,7 +313,7 @@ func (tx *transactions) exchange(k *stepRun) {
 		return
 	}
 	s.effects.exchange(&a.effects)
-	if k.grain.is(keeps) {
+	if k.grain.is(hasCollections) {
 		a.entries = s.collections.exchange(a.entries)
 	}
 	log := a.logs[of]

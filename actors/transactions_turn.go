@@ -275,7 +275,7 @@ func (tx *transactions) decide(own *grain, c *call, first stepError) bool {
 	}
 	t.abort()
 	flags |= tx.stepFlags(c)
-	t.reusable = s.rt.gated && flags&dirty != 0 && err == nil && t.home == nil
+	t.reusable = s.rt.durable && flags&dirty != 0 && err == nil && t.home == nil
 	s.gate.answer(own, flags, c, err)
 	return true
 }

@@ -173,7 +173,7 @@ func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (cha
 	if g.is(held) && !c.finished && !s.holds.servesRead(g, c) { // a finished call is a read from before the hold
 		return s.holds.answerForHeld(g, c)
 	}
-	if g.kind.detaches && s.checksActive() {
+	if g.kind.userCode && s.checksActive() {
 		trace, err := s.admitUserCode(g, c, command)
 		if err != nil {
 			return false, err
@@ -184,8 +184,8 @@ func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (cha
 	}
 	s.effects.begin(g)
 	returned, last := false, uint64(0)
-	if g.kind.detaches {
-		if g.is(keeps) && !s.effects.hasEntries() {
+	if g.kind.userCode {
+		if g.is(hasCollections) && !s.effects.hasEntries() {
 			s.effects.useEntries(s.collections.begin(g, c))
 		}
 		if g.kind.unstored {
@@ -195,7 +195,7 @@ func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (cha
 		last = s.turnArg.Outside.Last()
 	}
 	defer func() {
-		if !returned && g.kind.detaches && !s.turnArg.Outside.Ended(last) {
+		if !returned && g.kind.userCode && !s.turnArg.Outside.Ended(last) {
 			_ = recover() // discard any panic of the detached handler
 			s.detachedHandlerEnded(last)
 			panic(kind.Lost{}) //nolint:forbidigo // another goroutine runs the shard now: see mailbox.drive

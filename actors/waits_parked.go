@@ -261,7 +261,7 @@ func (wt *waits) resumeWaiter(g *grain, c *call) (resumed, last, ended bool) {
 	resumed = p.activation == s.activation && p.grain == g
 	var err *failure.Error
 	switch {
-	case c.givenUp(), g.kind.detaches && op.Gone(c.done):
+	case c.givenUp(), g.kind.userCode && op.Gone(c.done):
 		err = errGivenUp
 	case c.done != nil && s.deadlinePassed(c):
 		err = errWaitTimeout
@@ -462,7 +462,7 @@ func (wt *waits) list() []*quernv1.KeyWaits {
 	s := wt.shard
 	var waits []*quernv1.KeyWaits
 	for _, g := range wt.awaitedGrains() {
-		if g.kind.detaches { // its calls are idle, and do not compete for the grain
+		if g.kind.userCode { // its calls are idle, and do not compete for the grain
 			continue
 		}
 		first, remaining := s.now(), comparedWaits
@@ -526,7 +526,7 @@ func (wt *waits) awaitChange(g *grain, c *call, wait *Parked) {
 
 // changed wakes the groups of a grain, if its kind is user-defined.
 func (wt *waits) changed(g *grain) {
-	if g.kind.detaches && g.extra != nil && len(g.extra.waiters) > 0 {
+	if g.kind.userCode && g.extra != nil && len(g.extra.waiters) > 0 {
 		wt.wakeGroups(g)
 	}
 }
@@ -558,7 +558,7 @@ func (wt *waits) wakeFirst(w *waiters) {
 // wakeNext wakes the next call of the group that a woken call has left.
 func (c *call) wakeNext() {
 	p := &c.parking
-	if !p.woken || !p.grain.kind.detaches || p.grain.extra == nil {
+	if !p.woken || !p.grain.kind.userCode || p.grain.extra == nil {
 		return
 	}
 	if p.grain.is(busy) { // a woken call that runs off the shard has left its group, but still counts as awake

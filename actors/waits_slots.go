@@ -90,7 +90,7 @@ func (wt *waits) awaitsSlot(g *grain, ib *inbox, msg *message) bool {
 		return false
 	}
 	if ib.timerPassed(s.now()) {
-		s.gate.markMailOnly(g) // the commit reschedules the timer
+		s.gate.markDirtyExceptState(g) // the commit reschedules the timer
 	}
 	return true
 }
@@ -116,7 +116,7 @@ func (wt *waits) useSlot(g *grain, a *taskAttempt) {
 	s, ib := wt.shard, g.inbox()
 	s.gate.deleteRecord(record.AppendTaskQueueKey(nil, a.run.Ticket))
 	s.gate.deleteRecord(record.AppendTaskLabelKey(nil, a.run.Ticket))
-	s.gate.markMailOnly(g) // the same commit moves the timer back
+	s.gate.markDirtyExceptState(g) // the same commit moves the timer back
 	ib.slotWait = nil
 	if slot := new(handlerSlot); a.slot.HandOver(&slot.Slot) {
 		ib.called = true

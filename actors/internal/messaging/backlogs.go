@@ -21,9 +21,9 @@ type Backlog struct {
 	Shard     uint32
 	// Messages omits the uncounted ones, which wait on disk and slow nobody.
 	Messages, Uncounted int
-	// Slows is set if the grain has no room for any sender. Barred has further senders for which it has none.
-	Slows  bool
-	Barred []Grain
+	// Slows is set if the grain has no room for any sender. Blocked has further senders for which it has none.
+	Slows   bool
+	Blocked []Grain
 	// Large is set if the inbox is so full that other nodes must know of it too.
 	Large bool
 	// Line is empty unless the grain itself waits for room.
@@ -83,7 +83,7 @@ func (b *Backlog) Moving() int {
 
 // Bars reports whether the grain has no room for a sender whose messages are failing.
 func (b *Backlog) Bars(sender kind.Address) bool {
-	return len(b.Barred) > 0 && slices.Contains(b.Barred, GrainAt(sender))
+	return len(b.Blocked) > 0 && slices.Contains(b.Blocked, GrainAt(sender))
 }
 
 // Delays reports whether the turn of a message must wait before it sends to the grain. A sender that is ahead also waits for a
@@ -156,7 +156,7 @@ type ReportedBacklog struct {
 	messages     int32 // 0 if the inbox has no entry
 	slows, large bool
 	moved, stuck int64 // in milliseconds
-	barred       []Grain
+	blocked      []Grain
 	line         Line
 }
 
@@ -172,7 +172,7 @@ const Never = math.MaxInt64
 // Update adds, changes or removes the entry of a grain, given its current backlog. It derives the fields Moved and Stuck from the times.
 func (b *Backlogs) Update(at kind.Address, was *ReportedBacklog, now Backlog, times BacklogTimes) {
 	total := int32(min(now.Messages+now.Uncounted, math.MaxInt32))
-	if total == 0 || (!now.isSevere() && !now.Large && len(now.Barred) == 0) {
+	if total == 0 || (!now.isSevere() && !now.Large && len(now.Blocked) == 0) {
 		if was.Listed() {
 			*was = ReportedBacklog{}
 			b.change(func() { delete(b.grains, at) })
@@ -181,11 +181,11 @@ func (b *Backlogs) Update(at kind.Address, was *ReportedBacklog, now Backlog, ti
 	}
 	change := int(total) - int(was.messages)
 	hasMoved := max(times.Moved-was.moved, times.Stuck-was.stuck, was.stuck-times.Stuck) >= movePrecision.Milliseconds()
-	differs := now.Slows != was.slows || now.isLarge() != was.large || !slices.Equal(now.Barred, was.barred) || !slices.Equal(now.Line, was.line)
+	differs := now.Slows != was.slows || now.isLarge() != was.large || !slices.Equal(now.Blocked, was.blocked) || !slices.Equal(now.Line, was.line)
 	if !differs && max(change, -change) < backlogPrecision && !hasMoved {
 		return
 	}
-	*was = ReportedBacklog{total, now.Slows, now.isLarge(), times.Moved, times.Stuck, now.Barred, now.Line}
+	*was = ReportedBacklog{total, now.Slows, now.isLarge(), times.Moved, times.Stuck, now.Blocked, now.Line}
 	now.clock = b.Now
 	present := now.clock.now()
 	now.Moved = present.Add(-time.Duration(min(times.Present-times.Moved, stalledAfter.Milliseconds())) * time.Millisecond)
@@ -267,11 +267,11 @@ func (b *Backlogs) Slowing(in func(shard uint32) bool) (all []*quernv1.PeerBackl
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	for at, one := range b.grains {
-		if (!one.Slows && !one.Large && len(one.Barred) == 0) || one.IsStuck() || len(all) == maxResponseBacklogs || !in(one.Shard) {
+		if (!one.Slows && !one.Large && len(one.Blocked) == 0) || one.IsStuck() || len(all) == maxResponseBacklogs || !in(one.Shard) {
 			continue
 		}
 		told := &quernv1.PeerBacklog{
-			Shard: one.Shard, Kind: at.Kind, Key: at.Key, Moving: uint32(one.Moving()), ReachedMs: one.Reached, Barred: one.Barred, Line: one.Line,
+			Shard: one.Shard, Kind: at.Kind, Key: at.Key, Moving: uint32(one.Moving()), ReachedMs: one.Reached, Barred: one.Blocked, Line: one.Line,
 		}
 		if one.Slows {
 			told.Messages = uint32(one.Messages)
@@ -325,7 +325,7 @@ func (r *RemoteBacklogs) Update(shard uint32, told []*quernv1.PeerBacklog) {
 func backlogOf(told *quernv1.PeerBacklog, now time.Time) Backlog {
 	b := Backlog{
 		Messages: int(max(told.GetMessages(), told.GetMoving())), Slows: told.GetMessages() > 0, Large: true,
-		Barred: told.GetBarred(), Line: told.GetLine(), Reached: told.GetReachedMs(),
+		Blocked: told.GetBarred(), Line: told.GetLine(), Reached: told.GetReachedMs(),
 	}
 	if told.GetMoving() > 0 {
 		b.Moved = now
