@@ -40,8 +40,8 @@ var programs = []struct {
 }{
 	{releasedClient, testdata + "/exact", lastRelease, []string{"TestReleased"}},
 	{presentClient, testdata + "/exact", "", []string{"TestReleased"}},
-	{releasedBank, testdata + "/bank", lastRelease, []string{"TestReleased", "TestRollingUpgrade", "TestPagesAfterTheLastRelease", "TestManyMixedNodes", "TestSlowDiskInUpgrade"}},
-	{presentBank, testdata + "/bank", "", []string{"TestReleased", "TestRollingUpgrade", "TestPagesAfterTheLastRelease", "TestSecuringARunningCluster", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
+	{releasedBank, testdata + "/bank", lastRelease, []string{"TestReleased", "TestRollingUpgrade", "TestUpgradeDuringFlood", "TestPagesAfterTheLastRelease", "TestManyMixedNodes", "TestSlowDiskInUpgrade"}},
+	{presentBank, testdata + "/bank", "", []string{"TestReleased", "TestRollingUpgrade", "TestUpgradeDuringFlood", "TestPagesAfterTheLastRelease", "TestSecuringARunningCluster", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
 }
 
 // build builds the programs that the selected tests need. The builds run before all tests,

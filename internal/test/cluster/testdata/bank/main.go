@@ -8,5 +8,5 @@ import (
 )
 
 func main() {
-	serve.Main(append(ledger.Loans(), ledger.Kind, ledger.Vaults, ledger.Purses, ledger.Peers)...)
+	serve.Main(append(ledger.Loans(), ledger.Kind, ledger.Vaults, ledger.Purses, ledger.Peers, ledger.Basins, ledger.Puddles)...)
 }
