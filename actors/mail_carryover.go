@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -57,15 +56,42 @@ func (ml *mail) carriesMuch() bool {
 
 // awaitCarried reports whether the carryover still has messages that it had at the first turn of a delivery. They may come from
 // the same senders. If so, awaitCarried has arranged for some of them to run, and for another turn of c.
+//
+// Meanwhile, a commit may carry over copies of the delivery's first messages. The wait then begins again, so that the rest follow them.
 func (ml *mail) awaitCarried(c *call, t *deliveryTurn) bool {
 	s := ml.shard
-	t.follows = cmp.Or(t.follows, s.numbers.latest())
+	now := acceptedPart{activation: s.activation, rollbacks: ml.rollbacks, messages: ml.countRepeats(t.deliveries)}
+	if now != t.accepted {
+		t.follows, t.accepted = s.numbers.latest(), now
+	}
 	if !s.outbox.CarriesUpTo(t.follows) {
 		return false
 	}
 	s.queue(0, "", carriedTurn{}, nil)
 	s.box.yield(c)
 	return true
+}
+
+// acceptedPart tells whether the shard has accepted further messages of a delivery. Their number can fall and rise again
+// with a rollback or a new activation.
+type acceptedPart struct {
+	activation *activation
+	rollbacks  uint64
+	messages   int
+}
+
+// countRepeats returns the number of messages in the deliveries that the shard has already accepted.
+func (ml *mail) countRepeats(deliveries []*delivery) (n int) {
+	for _, d := range deliveries {
+		from := ml.shard.outbox.From(d.origin)
+		for _, msg := range d.messages {
+			if !from.Has(msg.number) {
+				break
+			}
+			n++
+		}
+	}
+	return n
 }
 
 // carriedTurn is the work that advances the carryover for a delivery, which must not overtake it. The worker that would do

@@ -9,7 +9,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 )
@@ -150,6 +152,101 @@ func TestDeliveryFollowsTheCarryover(t *testing.T) {
 		r.calls.Wait()
 		r.expectNumbers(t, r.keys[1], upTo(501)...)
 	})
+}
+
+// TestDeliveryFollowsItsOwnCopies lets a delivery wait for the carryover. Meanwhile, its sender passes copies of the same
+// messages until the joint is full, and the next commit carries those over.
+func TestDeliveryFollowsItsOwnCopies(t *testing.T) {
+	t.Parallel()
+	for range 5 { // in some runs, the receiver enters no joint
+		synctest.Test(t, followOwnCopies)
+	}
+}
+
+func followOwnCopies(t *testing.T) {
+	t.Helper()
+	type bulk struct {
+		To           string
+		First, Count int
+		Text         string
+	}
+	const last = 36
+	carry := grains.Write[bulk, struct{}]("Inbox", "Carry")
+	inboxes := withInboxes(t, grains.OnWrite(carry, func(b *inbox, t *grains.Turn, q bulk) (none struct{}, _ error) {
+		if q.To == "" {
+			return b.take(t, q.First)
+		}
+		for i := range q.Count {
+			carry.Send(t, q.To, bulk{First: q.First + i, Text: strings.Repeat("x", 25<<10)})
+		}
+		return none, nil
+	}))
+
+	// The steps fill the receiver's carryover. They have their own kind, because their pauses make that kind seem slow.
+	var sender, receiver, other string
+	next := make(chan struct{})
+	begin, step := grains.Write[int, struct{}]("Stepper", "Begin"), grains.Write[int, struct{}]("Stepper", "Step")
+	steppers, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{grains.New("Stepper",
+		grains.OnWrite(begin, func(_ *inbox, t *grains.Turn, steps int) (none struct{}, _ error) {
+			t.Cancel("none") // loads the inbox
+			for n := range steps {
+				step.Send(t, receiver, n)
+			}
+			return none, nil
+		}),
+		grains.OnWrite(step, func(_ *inbox, t *grains.Turn, n int) (none struct{}, _ error) {
+			switch n {
+			case 0, 220:
+				<-next
+			case 200:
+				<-next
+				takeOld.Send(t, other, n) // opens a joint
+			}
+			return none, nil
+		}))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	disk := newFaultStoreOf(4)
+	disk.OfferJoints(true)
+	r := new(busyRig)
+	r.rig = newRig(t, disk, inboxes, func(c *actors.Config) { c.Kinds = append(c.Kinds, steppers...) })
+	keys := r.keysApart(3)
+	sender = keys[0]
+	receiver = keys[1]
+	other = keys[2]
+	r.loadInboxes(t, keys...)
+	beginSteps := func(at string, steps int) {
+		r.start(t, func() error {
+			_, err := begin.Call(t.Context(), r, at, steps)
+			return err
+		})
+	}
+	send := func(from string, q bulk) {
+		r.start(t, func() error {
+			_, err := carry.Call(t.Context(), r, from, q)
+			return err
+		})
+	}
+	endWindowAndResume := func() {
+		pass(2 * time.Millisecond)
+		next <- struct{}{}
+		synctest.Wait()
+	}
+
+	beginSteps(receiver, 0)
+	beginSteps(other, 900)
+	endWindowAndResume() // a commit carries the steps over
+	send(sender, bulk{To: receiver, First: 1, Count: last - 1})
+	endWindowAndResume() // a commit stores those messages, and their delivery begins to wait
+	for range 12 {
+		send(other, bulk{To: receiver + "neighbor", Count: 10}) // nearly fills the joint
+	}
+	send(sender, bulk{To: receiver, First: last, Count: 1})
+	endWindowAndResume()
+	r.calls.Wait()
+	pass(time.Minute)
+	r.expectNumbers(t, receiver, upTo(last)...)
 }
 
 // TestRollbackDiscardsTheQueue refuses a commit of the receiver that precedes its joint. The sender's call then runs again.

@@ -184,7 +184,9 @@ type deliveryTurn struct {
 	loads      uint8 // the number of loads of subscribers for which the turn has waited
 	// lastLoad is the number of grains that had been requested at the latest of those waits.
 	lastLoad uint64
-	follows  uint64 // the shard's latest number at the first turn; see mail.awaitCarried
+	// follows is the shard's latest number at the last change of accepted; see mail.awaitCarried.
+	follows  uint64
+	accepted acceptedPart
 }
 
 // needs must not include needsRepeat, because a turn uses up its deliveries.

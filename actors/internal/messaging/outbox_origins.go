@@ -52,10 +52,13 @@ func (l *origins) of(shard uint32) *Origin {
 	return *place
 }
 
+// Has reports whether the shard has accepted a message.
+func (from *Origin) Has(number uint64) bool { return number <= from.highest }
+
 // Accept reports whether a message is new. If so, the next commit records its number, and must also store
 // the message.
 func (from *Origin) Accept(number uint64) bool {
-	if number <= from.highest {
+	if from.Has(number) {
 		return false
 	}
 	from.highest = number
