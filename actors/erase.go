@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"maps"
@@ -8,9 +9,11 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/idempotency"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/internal/wire/op"
+	"github.com/quern-io/quern/storage"
 )
 
 // EraseSessionResults erases the results that the sessions of this node's shards keep, unless their clients
@@ -70,21 +73,50 @@ func (s *shard) eraseSessions(ctx context.Context, sessions map[string]idempoten
 	return nil
 }
 
-// deleteDelivered waits until the store has no record of a message that the shard's outbox has delivered.
+// deleteDelivered waits until the store has no message of the shard's outbox that has arrived. An outbox that has been loaded
+// would learn that only by sending the message again, which a pause prevents. So deleteDelivered reads what its receivers have accepted.
 func (s *shard) deleteDelivered(ctx context.Context) error {
-	w := op.NewWaiter(1)
-	s.submitWork(0, "", deletingDelivered{}, w.For(0))
-	w.Wait(ctx)
-	_, err := w.Answer(0)
-	return err
+	run := func(turn *deletingDelivered) error {
+		w := op.NewWaiter(1)
+		s.submitWork(0, "", turn, w.For(0))
+		w.Wait(ctx)
+		_, err := w.Answer(0)
+		return err
+	}
+	first := new(deletingDelivered)
+	if err := run(first); err != nil || len(first.receivers) == 0 {
+		return err
+	}
+	arrivals := record.Arrivals{Read: func(shard uint32, key []byte) (value []byte, err error) {
+		err = s.rt.store.Read(storage.Settled(ctx), shard, [][]byte{key}, func(_ int, found []byte) { value = bytes.Clone(found) })
+		return value, err
+	}}
+	accepted := make(map[uint32]uint64)
+	for _, to := range first.receivers {
+		var err error
+		if accepted[to], err = arrivals.Accepted(to, s.id); err != nil {
+			return err
+		}
+	}
+	return run(&deletingDelivered{accepted: accepted})
 }
 
 // deletingDelivered is the work that commits the outbox's deletions, which an idle shard never does by itself.
-type deletingDelivered struct{}
+type deletingDelivered struct {
+	accepted  map[uint32]uint64 // the highest numbers that some receivers have for good
+	receivers []uint32          // of the messages that remain; set by the turn
+}
 
-func (deletingDelivered) needs() needs { return 0 }
+func (*deletingDelivered) needs() needs { return 0 }
 
-func (deletingDelivered) turn(s *shard, _ *grain, c *call) {
+func (t *deletingDelivered) turn(s *shard, _ *grain, c *call) {
+	if s.mail.awaitOutbox(c) {
+		return
+	}
+	for to, highest := range t.accepted {
+		s.outbox.Acknowledge(to, highest)
+	}
+	t.receivers = s.outbox.Receivers()
 	c.epoch = s.ownership.epoch()
 	c.wrote = true
 	s.gate.answer(nil, flagsOf(s.outbox.HurryDeletions()), c, nil)

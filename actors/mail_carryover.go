@@ -107,6 +107,14 @@ func (carriedTurn) turn(s *shard, _ *grain, c *call) {
 	}
 }
 
+func (ml *mail) acceptCarried() *message {
+	msg, err := ml.shard.outbox.AcceptCarried()
+	if err != nil {
+		panic(err) // the next activation reports the record
+	}
+	return msg
+}
+
 // runCarried delivers up to a number of messages of the carryover, or messaging.DeliveryBytes.
 func (ml *mail) runCarried(c *call, length int) {
 	s := ml.shard
@@ -114,10 +122,7 @@ func (ml *mail) runCarried(c *call, length int) {
 	s.needsFlush = true
 	carried, _ := s.outbox.Carried()
 	for n, bytes := 0, 0; n < min(carried, length) && bytes < messaging.DeliveryBytes; n++ {
-		msg, err := s.outbox.AcceptCarried() // before the delivery, because the handler may never return
-		if err != nil {
-			panic(err) // the next activation reports the record
-		}
+		msg := ml.acceptCarried() // before the delivery, because the handler may never return
 		bytes += msg.bytes
 		if s.now()-msg.GetSentAtMs() < carryPatience {
 			ml.deliverPassed(msg, c)

@@ -426,3 +426,44 @@ func TestRenamedKindTakesEachMessageOnce(t *testing.T) {
 		}
 	})
 }
+
+// TestErasureFindsDeliveredMessagesOfAPausedOutbox loads an outbox that still has a message which has arrived, beside one which has not.
+func TestErasureFindsDeliveredMessagesOfAPausedOutbox(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := newFaultStoreOf(2)
+		store.OfferJoints(false)
+		r := newRig(t, store, withInboxes(t))
+		keys := r.keysApart(2)
+		send := func(n int) {
+			if _, err := sendNumbers.Call(t.Context(), r, keys[0], numbers{To: keys[1], First: n, Last: n}); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+		}
+		stored := func() (n int) {
+			err := store.Scan(t.Context(), r.shardOf(keys[0]), []byte{record.TableOutbox}, []byte{record.TableOutbox + 1}, func(key, value []byte) bool {
+				messages, _ := record.ParseOutbox(key, value)
+				n += len(messages)
+				return true
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return n
+		}
+		send(0)
+		r.stopInBubble(t)
+		r = newRig(t, store, withInboxes(t), func(cfg *actors.Config) { cfg.Paused = true })
+		send(1)
+		before := stored()
+		if _, err := r.EraseSessionResults(t.Context(), 0); err != nil || before != 2 || stored() != 1 {
+			t.Errorf("the erasure has left %d of %d messages, want 1 of 2: %v", stored(), before, err)
+		}
+		if _, err := r.ResumeGrains(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Minute)
+		r.expectNumbers(t, keys[1], 0, 1)
+	})
+}

@@ -112,8 +112,8 @@ func (o *Outbox[M]) HurryDeletions() (pending Pending) {
 func (o *Outbox[M]) encodeStale(b *commit.Buffer) {
 	ps := &o.parcels
 	for _, d := range o.dropped {
-		if p := d.entry().parcel; p != nil {
-			ps.markStale(p, atOnce)
+		if e := d.entry(); e != nil && e.parcel != nil {
+			ps.markStale(e.parcel, atOnce)
 		}
 	}
 	ps.hurried = false

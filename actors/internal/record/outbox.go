@@ -185,16 +185,20 @@ type Arrivals struct {
 
 // Has reports whether a message in the outbox of the given shard has been accepted. It returns the error of Read.
 func (a *Arrivals) Has(outbox uint32, m Outgoing) (bool, error) {
-	to, from := m.Ends(outbox)
-	highest, ok := a.known[[2]uint32{to, from}]
-	if ok {
-		return m.Number <= highest, nil
+	highest, err := a.Accepted(m.Ends(outbox))
+	return m.Number <= highest, err
+}
+
+// Accepted returns the highest number that a shard has accepted from another, or else the error of Read.
+func (a *Arrivals) Accepted(to, from uint32) (uint64, error) {
+	if highest, ok := a.known[[2]uint32{to, from}]; ok {
+		return highest, nil
 	}
 	taken := make(Taken)
 	for _, key := range [][]byte{AppendTakenBlockKey(nil, from), AppendTakenKey(nil, from)} {
 		value, err := a.Read(to, key)
 		if err != nil {
-			return false, err
+			return 0, err
 		}
 		taken.Add(key, value) // a record that is missing or malformed accepts nothing
 	}
@@ -202,5 +206,5 @@ func (a *Arrivals) Has(outbox uint32, m Outgoing) (bool, error) {
 		a.known = make(map[[2]uint32]uint64)
 	}
 	a.known[[2]uint32{to, from}] = taken[from]
-	return m.Number <= taken[from], nil
+	return taken[from], nil
 }
