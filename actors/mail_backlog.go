@@ -70,6 +70,7 @@ func (ml *mail) noteBacklog(g *grain, ib *inbox) {
 		fullness += max(float64(o.counted.n)/float64(limits.Inbox), float64(o.counted.bytes)/inboxBytes)
 		ml.refillIfDue(g, ib)
 	}
+	ml.reportEndless(g, now.Messages+now.Uncounted)
 	now.Slows, now.Large = fullness >= slowingFullness, fullness >= largeFullness
 	now.Line = ib.waits.line()
 	if held := ib.held.volume; held.n >= limits.Backlog || held.bytes >= mailBytes || (held.n > 0 && o != nil) {

@@ -165,3 +165,11 @@ func (ml *mail) reportRunaway(g *grain, msg *message) {
 		s.idleWaiters.end(idleResult{err: fmt.Errorf("%s of %s/%s continues a chain of %d messages that were each sent without a delay", msg.GetMethod(), name, g.key, msg.chain)})
 	}
 }
+
+// reportEndless fails the waiting calls of RunUntilIdle if as many messages wait at a grain as an endless chain has. Their job
+// would use up the memory of a test long before any chain is that long.
+func (ml *mail) reportEndless(g *grain, waiting int) {
+	if s := ml.shard; waiting/endlessChain >= s.rt.cfg.Mail.Chain && s.idleWaiters.any() {
+		s.idleWaiters.end(idleResult{err: fmt.Errorf("%d messages wait at %s/%s, and its senders do not stop", waiting, g.kind.kind.Name(), g.key)})
+	}
+}

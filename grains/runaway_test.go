@@ -159,6 +159,26 @@ func TestLongChain(t *testing.T) {
 	}
 }
 
+// TestEndlessBacklog checks that Settle reports a cycle whose messages multiply, long before any of its chains seems endless.
+func TestEndlessBacklog(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &stepper{steps: steps{"split": func(t *grains.Turn) error {
+			time.Sleep(time.Microsecond)
+			act.Send(t, t.Key(), "split")
+			act.Send(t, t.Key(), "split")
+			return nil
+		}}}
+		r := newRigWith(t, actors.Config{Store: durableStore(), Mail: actors.MailLimits{Chain: 30}}, s.kind())
+		r.run("wild", "split")
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		if _, err := r.rt.RunUntilIdle(ctx, 0); err == nil || !strings.Contains(err.Error(), "3000 messages wait at Script/wild") {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
 // TestBacklogTakesTurns checks that a call does not wait for a whole backlog of messages.
 func TestBacklogTakesTurns(t *testing.T) {
 	t.Parallel()

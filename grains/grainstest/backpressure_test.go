@@ -100,14 +100,14 @@ func TestSettleFinishesMessagesThatWaitForRoom(t *testing.T) {
 	wantFlow(t, w, 1500, 1500, 1500)
 }
 
-func TestABrokenRecipientStopsItsSenderForFiveMinutes(t *testing.T) {
+func TestABrokenRecipientStopsItsSenderForTenSeconds(t *testing.T) {
 	t.Parallel()
 	v := new(verdicts)
 	t.Run("world", func(t *testing.T) {
 		v.TB = t
 		w := settledFlow(v, flow{Total: 2000}, func() error { return errClogged })
 		wantFlow(t, w, 1000, 1100, 0)
-		w.Advance(5*time.Minute - time.Millisecond)
+		w.Advance(10*time.Second - time.Millisecond)
 		wantFlow(t, w, 1000, 1100, 0)
 		w.Advance(time.Millisecond)
 		wantFlow(t, w, 2000, 2000, 0)
@@ -168,7 +168,7 @@ func TestAWorldNamesTheCauseOfAWait(t *testing.T) {
 	}
 }
 
-// TestSettleReturnsFromACycleOfWaits has two grains that send to each other, and put off what they get.
+// TestSettleReturnsFromACycleOfWaits has two grains that send to each other, and put off what they get. Their waits end by themselves.
 func TestSettleReturnsFromACycleOfWaits(t *testing.T) {
 	t.Parallel()
 	serve, volley := grains.Write[string, int]("Player", "Serve"), grains.Write[string, int]("Player", "Volley")
@@ -181,11 +181,14 @@ func TestSettleReturnsFromACycleOfWaits(t *testing.T) {
 				volley.Send(t, t.Key(), to)
 				return 0, nil
 			}),
-			grains.OnWrite(volley, func(_ *int, t *grains.Turn, to string) (int, error) {
+			grains.OnWrite(volley, func(volleys *int, t *grains.Turn, to string) (int, error) {
 				for range 100 {
 					hit.Send(t, to, 0)
 				}
-				volley.Send(t, t.Key(), to)
+				*volleys++
+				if *volleys < 30 {
+					volley.Send(t, t.Key(), to)
+				}
 				return 0, nil
 			}),
 			grains.OnWrite(hit, func(*int, *grains.Turn, int) (int, error) { return 0, notNow.Refuse("").After(time.Hour) })))
@@ -194,9 +197,9 @@ func TestSettleReturnsFromACycleOfWaits(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		w.Advance(time.Minute)
+		w.Advance(2 * time.Minute)
 	})
-	if v.errors != "" || strings.Count(v.logs, "has no room") != 2 {
+	if v.errors != "" || strings.Contains(v.logs, "has no room") {
 		t.Errorf("the world has reported %q, and logged %q", v.errors, v.logs)
 	}
 }

@@ -328,8 +328,8 @@ func TestMessagesWaitForRoom(t *testing.T) {
 		pay.Send(t, "alice", p)
 		return 0, nil
 	})))
-	for range 1000 {
-		if _, err := pay.Call(ctx, w, "alice", payment{"closed", 1}); err != nil {
+	for range 10_000 {
+		if _, err := commission.Call(ctx, w, "carol", payment{"closed", 1}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -347,7 +347,7 @@ func TestMessagesWaitForRoom(t *testing.T) {
 	if got := lookAt(t, w, "bob").Cents; got != 2 {
 		t.Errorf("bob has %d, want 2", got)
 	}
-	wantStuck(t, w, 999)
+	wantStuck(t, w, 9999)
 }
 
 // TestMessageToSlowHandler checks that a message's slow handler runs again with the same ID after

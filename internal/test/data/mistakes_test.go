@@ -296,7 +296,7 @@ func TestAFailingMessageStopsOnlyItsSender(t *testing.T) {
 		}),
 		grains.OnRead(show, func(h *hub, _ *grains.View, _ int) (hub, error) { return *h, nil }))
 	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
-		n.Env.Mail.Backlog = 4
+		n.Env.Mail.Backlog, n.Env.Mail.Stuck = 4, 5*time.Minute
 		n.Deploy(hubs)
 		broken.Store(true)
 		send := func(from, letters, applied string, want error) {

@@ -66,10 +66,8 @@ type store struct {
 	// writes counts the batches that have been written.
 	writes int
 	// held has the keys of the records of held grains.
-	held map[string]bool
-	// posted has the messages in the outboxes of shards. taken has the highest number that has arrived on each route.
-	posted map[parcel]bool
-	taken  map[route]uint64
+	held     map[string]bool
+	outboxes outboxes
 	// changed is the time of the last commit or raise.
 	changed time.Time
 	// raised and struck are set by a change of a shard's epoch and by a mishap, until takeNews reports them.
@@ -89,19 +87,10 @@ const (
 	tableTaken     = 'y'
 )
 
-// A route leads from one shard to another, and a parcel is a message on it.
-type (
-	route  struct{ from, to uint32 }
-	parcel struct {
-		route
-		number uint64
-	}
-)
-
 func newStore(records storage.Store) *store {
 	return &store{
 		digest: replay.NewDigest(), records: records, mu: make(lock, 1),
-		held: map[string]bool{}, posted: map[parcel]bool{}, taken: map[route]uint64{},
+		held: map[string]bool{}, outboxes: newOutboxes(),
 	}
 }
 
@@ -294,10 +283,9 @@ func (s *store) track(b storage.Batch) {
 		case tableStates:
 			include(s.held, string(r.Key), hasHold(r))
 		case tableOutbox:
-			to, number := binary.BigEndian.Uint32(r.Key[1:]), binary.BigEndian.Uint64(r.Key[5:])
-			include(s.posted, parcel{route{b.Shard, to}, number}, !r.Delete)
+			s.outboxes.post(b.Shard, r)
 		case tableTaken:
-			s.taken[route{binary.BigEndian.Uint32(r.Key[1:]), b.Shard}] = binary.BigEndian.Uint64(r.Value)
+			s.outboxes.take(b.Shard, r)
 		}
 	}
 }
@@ -364,13 +352,7 @@ type activity struct {
 func (s *store) activity() activity {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	a := activity{gate: s.gate, holds: len(s.held), writes: s.writes, changed: s.changed}
-	for p := range s.posted {
-		if p.number > s.taken[p.route] {
-			a.inTransit++
-		}
-	}
-	return a
+	return activity{gate: s.gate, holds: len(s.held), inTransit: s.outboxes.inTransit(), writes: s.writes, changed: s.changed}
 }
 
 // takeNews reports whether an epoch has changed, and whether a mishap has struck, since the last call.
