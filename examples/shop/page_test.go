@@ -274,7 +274,7 @@ func TestPages(t *testing.T) {
 		alice.Shows("#tip", "at most 8")
 	})
 	alice.Use("Pay €240.00")
-	alice.Shows("#buy-note", "payment failed")
+	alice.Shows("#buy-note", "payment was not completed")
 	bob.sees("F10", "free")
 	check("declined", nil)
 
@@ -415,10 +415,10 @@ func TestProviderInTrouble(t *testing.T) {
 
 			alice.hold("F1 F2 F3 F4") // the card will be declined
 			alice.Use("Pay €120.00")
-			alice.Shows("#buy-note", "payment failed")
+			alice.Shows("#buy-note", "payment was not completed")
 			alice.Call("Page.reload", nil)
 			alice.Shows("#buy-note", "^$")
-			alice.Shows("#orders", `^F1–F4\s+The card payment failed`)
+			alice.Shows("#orders", `^F1–F4\s+The payment was not completed`)
 		})
 	}
 }

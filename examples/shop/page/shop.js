@@ -128,7 +128,7 @@ function followOrder() {
   if (order.Status === "paying") return note("buy-note", "Your seats are safe while we wait for the payment.", "calm");
   const refund = order.Wallet > 0 ? `${euros(order.Wallet)} is back in your wallet.` : "The seats are on sale again.";
   if (order.Status === "paid") note("buy-note", `Paid. ${namesOf(order.Seats)} ${order.Seats.length === 1 ? "is" : "are"} yours.`, "good");
-  else note("buy-note", `The card payment failed. ${refund}`);
+  else note("buy-note", `The payment was not completed. ${refund}`);
   awaited = undefined;
 }
 
@@ -186,7 +186,7 @@ function drawOrders() {
   $("no-orders").hidden = orders().length > 0;
   $("orders").replaceChildren(...orders().map(({ Seats, Wallet, Card, Status }) => {
     const parts = [Wallet > 0 && `${euros(Wallet)} wallet`, Card > 0 && `${euros(Card)} card`].filter(Boolean);
-    const payment = Status === "canceled" ? "The card payment failed, so you paid nothing" : parts.join(" + ");
+    const payment = Status === "canceled" ? "The payment was not completed, so you paid nothing" : parts.join(" + ");
     return element("li", { className: `card ticket ${Status}` },
       element("div", {}, element("strong", {}, namesOf(Seats)), element("small", {}, payment)),
       element("div", {}, element("strong", {}, euros(Wallet + Card)), badge(Status)));
