@@ -41,7 +41,8 @@ func diaries() []*grains.Kind {
 	fail := func(*workflow.Attempt, int) (int, error) { return 0, failure.Refusal("BROKEN").Refuse("%s", longError) }
 	return []*grains.Kind{
 		grains.New("Diary",
-			grains.OnWrite(plan, func(_ *int, t *grains.Turn, _ struct{}) (struct{}, error) {
+			grains.OnWrite(plan, func(notice *time.Duration, t *grains.Turn, _ struct{}) (struct{}, error) {
+				*notice = 90 * time.Minute
 				t.ExpireAt(future)
 				for i := range 60 {
 					at := future.Add(-time.Duration(i) * (time.Hour + time.Millisecond))
@@ -52,13 +53,13 @@ func diaries() []*grains.Kind {
 				ring.Send(t, t.Key(), true)
 				return struct{}{}, nil
 			}),
-			grains.OnWrite(ring, func(_ *int, _ *grains.Turn, fails bool) (struct{}, error) {
+			grains.OnWrite(ring, func(_ *time.Duration, _ *grains.Turn, fails bool) (struct{}, error) {
 				if fails {
 					return struct{}{}, errors.New("the bell is stuck")
 				}
 				return struct{}{}, nil
 			}),
-			grains.OnRead(readRows, func(_ *int, _ *grains.View, n int) ([]slot, error) { return make([]slot, n), nil }),
+			grains.OnRead(readRows, func(_ *time.Duration, _ *grains.View, n int) ([]slot, error) { return make([]slot, n), nil }),
 		).Keeps(byTime, bySlot),
 		exports.Kind(workflow.Limits{}, fail),
 		report.Kind(render.Do, workflow.OnStep(render, fail)),
@@ -83,6 +84,7 @@ func TestStoredDataIsVisible(t *testing.T) {
 
 		b.Open("http://" + n.HTTPAddr() + "/console/#/key?kind=Diary&key=ann")
 		b.Shows("#expiry", `^Expires at 2130-01-02 03:04:05 UTC, in \d+ days`)
+		b.Shows(".fields", `5400000000000 \(1 h 30 min, if it is a time.Duration\)`)
 		b.Shows("#messages tbody", `^failed\s.*the bell is stuck`)
 		b.Shows("main", "Showing 50 of 61 messages")
 		b.audit("grain with an expiry")

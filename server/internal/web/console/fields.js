@@ -1,7 +1,7 @@
 // The fields of states and entries, shown so that a reader needs no knowledge of JSON.
 import { exact } from "./api.js";
 import { h } from "./dom.js";
-import { name, plural } from "./format.js";
+import { lasted, name, plural } from "./format.js";
 import { looksSecret } from "./secrets.js";
 
 const shown = 100; // maximum number of fields of one value
@@ -114,8 +114,12 @@ function definitions(pairs, describe) {
     pairs.length > shown && h("p", { class: "dim" }, `The JSON has ${plural(pairs.length - shown, "more field")}.`));
 }
 
+// asDuration explains a number that would be whole seconds if it were a time.Duration. JSON does not tell whether it is one.
+const asDuration = (value) => isNumber(value) && /^[1-9]\d{0,8}0{9}$/.test(words(value)) &&
+  h("span", { class: "dim" }, ` (${lasted(Number(words(value)) / 1e9)}, if it is a time.Duration)`);
+
 // fieldList renders each field of a value.
-export const fieldList = (value) => definitions(leaves(value), (part) => cell(part, longestField));
+export const fieldList = (value) => definitions(leaves(value), (part) => [cell(part, longestField), asDuration(part)]);
 
 // changeList renders the fields that differ between two values, or returns false if there are none.
 export function changeList(before, after) {
