@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -327,6 +328,31 @@ func (f *frames) recv() ([]byte, error) {
 }
 func (f *frames) closeSend() error                       { close(f.up); return nil }
 func (f *frames) ended(err error) (*failure.Error, bool) { return errors.AsType[*failure.Error](err) }
+
+// TestRejectedCallsOfAStreamAreReported fills a node, and sends it a batch and a single operation.
+func TestRejectedCallsOfAStreamAreReported(t *testing.T) { overBoth(t, rejectedCallsAreReported) }
+
+func rejectedCallsAreReported(t *testing.T, openStream streamOpener) {
+	t.Helper()
+	b := &together{held: make(chan heldBatch, 1)}
+	var overloaded atomic.Int32
+	k := openStream(t, start(t, b, func(c *server.Config) {
+		c.MaxInFlight = 1
+		c.Failed = func(_ *handles.Method, reason failure.Reason) {
+			if reason == failure.Overloaded {
+				overloaded.Add(1)
+			}
+		}
+	}))
+	k.send(batches(batch(1, "{k}a"), batch(2, "{k}b", "{k}c")))
+	receiveAll(t, k.receive, 2)
+	k.send(operations(addOf(t, 3, "d")))
+	k.receive()
+	if got := overloaded.Load(); got != 3 {
+		t.Errorf("%d of 3 rejected calls were reported", got)
+	}
+	b.answer(<-b.held)
+}
 
 // TestBatchesAreBounded checks that a batch counts as one call in the limiter, and that each of
 // the batch's commands counts against the window.

@@ -131,6 +131,7 @@ func (s *stream) Operation(in *wire.Operation) error {
 		refused = s.service.limiter.EnterReserved()
 	}
 	if refused != nil {
+		s.countFailed(spec, in.Hops, refused.Reason)
 		s.reply(in.ID, len(in.Request), refused)
 		return nil
 	}
