@@ -140,6 +140,36 @@ func TestStepsAndJobsRunAtMostOnce(t *testing.T) {
 	})
 }
 
+func TestDeadlineDoesNotHideThatAJobHasRun(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
+		wires := workflow.NewQueue[int, int]("Wires").AtMostOnce()
+		n.Deploy(wires.Kind(workflow.Limits{Total: workflow.Limit{Running: 1}}, func(a *workflow.Attempt, _ int) (int, error) {
+			<-a.Done()
+			return 0, a.Err()
+		}))
+		for _, job := range []workflow.Job[int]{
+			{ID: "begun", Deadline: time.Now().Add(30 * time.Second)},
+			{ID: "waiting", Deadline: time.Now().Add(20 * time.Second)},
+		} {
+			if _, err := wires.Add.Call(t.Context(), n, "q", job); err != nil {
+				t.Fatal(err)
+			}
+		}
+		bubble.Pass(time.Minute)
+		dead, err := wires.Dead.Call(t.Context(), n, "q", "")
+		if err != nil || len(dead) != 2 {
+			t.Fatalf("the dead jobs are %+v, %v", dead, err)
+		}
+		if err := dead[0].Fault.Err(); errors.Is(err, workflow.TimedOut) || failure.OutcomeOf(err) != failure.Unknown {
+			t.Errorf("the job that has begun has %v, want an unknown outcome", err)
+		}
+		if err := dead[1].Fault.Err(); !errors.Is(err, workflow.TimedOut) {
+			t.Errorf("the job that has only waited has %v, want TIMED_OUT", err)
+		}
+	})
+}
+
 func TestQueueRefusesALimitThatItCannotReach(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {

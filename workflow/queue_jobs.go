@@ -261,8 +261,8 @@ func (q *queueTurn) finish(j *jobState, reply json.RawMessage, f *Fault, delay t
 	final := f == nil || f.Refusal != "" || j.Run != "" || (r.Attempts != 0 && j.Failures+1 >= r.Attempts)
 	if j.Run != "" && f != nil && f.Refusal == string(Canceled) && q.hasExpired(j) {
 		f = jobExpired
-	} else if why := q.whyStopped(j); why != nil && f != nil && f.Refusal == "" && j.Run == "" {
-		f = why
+	} else if why := q.whyStopped(j); why != nil && f != nil && f.Refusal == "" && j.Run == "" && !q.atMostOnce {
+		f = why // for a job that runs at most once, this refusal would hide that the outcome is unknown
 	}
 	q.release(j)
 	if final {

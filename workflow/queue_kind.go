@@ -47,6 +47,8 @@ type queueKind struct {
 	attempts    attempts // of the jobs of runs, by the keys of the jobs
 	// defaultTimeout is set if the program has not chosen limits.Retries.Timeout.
 	defaultTimeout bool
+	// atMostOnce is set by runOnce.
+	atMostOnce bool
 	// At most one of these is set. Otherwise, workers take the jobs.
 	function attemptFunc
 	workflow grains.Name
@@ -82,7 +84,7 @@ func (k *queueKind) runOnce() error {
 	case k.limits.Retries.Attempts > 1:
 		return fmt.Errorf("the jobs run at most once, so they cannot have %d attempts", k.limits.Retries.Attempts)
 	}
-	k.task = k.task.AtMostOnce()
+	k.task, k.atMostOnce = k.task.AtMostOnce(), true
 	k.limits.Retries.Attempts = 1
 	return nil
 }
