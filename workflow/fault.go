@@ -33,6 +33,17 @@ type Fault struct {
 	Details map[string]string `json:",omitempty"`
 }
 
+// detailWrote marks a fault whose outcome is unknown, although its reason would say that nothing was done.
+const detailWrote = "wroteElsewhere"
+
+// wroteError is the cause of such an error; see [failure.Error.Outcome].
+type wroteError struct{}
+
+func (wroteError) Error() string { return "the function may have had an effect" }
+
+// Wrote makes the outcome unknown.
+func (wroteError) Wrote() bool { return true }
+
 // Err returns the fault as a *failure.Error, or nil if f is nil.
 func (f *Fault) Err() error {
 	if f == nil {
@@ -42,6 +53,9 @@ func (f *Fault) Err() error {
 		reason, known := failure.ParseReason(f.Reason)
 		if !known {
 			reason = failure.HandlerFailed
+		}
+		if f.Details[detailWrote] != "" {
+			return failure.Wrap(wroteError{}, reason, "%s", f.Message)
 		}
 		return failure.New(reason, "%s", f.Message)
 	}
@@ -69,6 +83,9 @@ func faultOf(err error) *Fault {
 		f.Details = clipDetails(e.Details())
 	case isOurs:
 		f.Reason = e.Reason.String()
+		if e.Outcome() != e.Reason.Outcome() {
+			f.Details = map[string]string{detailWrote: "true"}
+		}
 	case isRefusal && refusal != "":
 		f.Refusal = clip(string(refusal))
 		if f.Message == refusal.Error() {

@@ -140,6 +140,29 @@ func TestStepsAndJobsRunAtMostOnce(t *testing.T) {
 	})
 }
 
+func TestFaultOfAStepThatHasRunHasAnUnknownOutcome(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
+		pay, payout := workflow.NewStep[string, string]("Pay").AtMostOnce(), workflow.New[string, string]("Payout")
+		n.Deploy(payout.Kind(pay.Do, workflow.OnStep(pay, func(_ *workflow.Attempt, how string) (string, error) {
+			if how == "fails" {
+				return "", errors.New("the connection was lost")
+			}
+			return strings.Repeat("x", 300<<10), nil
+		})))
+		for _, how := range []string{"fails", "returns too much"} {
+			if _, err := payout.Start.Call(t.Context(), n, how, how); err != nil {
+				t.Fatal(err)
+			}
+			bubble.Pass(time.Minute)
+			status, err := payout.Status.Call(t.Context(), n, how, struct{}{})
+			if err != nil || failure.OutcomeOf(status.Fault.Err()) != failure.Unknown {
+				t.Errorf("a step that %s leaves the fault %+v, %v", how, status.Fault, err)
+			}
+		}
+	})
+}
+
 func TestDeadlineDoesNotHideThatAJobHasRun(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
