@@ -49,6 +49,8 @@ type Config struct {
 	Now func() time.Time
 	// Retention is how long the result of an idempotency key is kept.
 	Retention time.Duration
+	// MemoryBudget is that of the node; see [query.Scanner].
+	MemoryBudget int64
 	// DecodeTimeout is how long a list waits for a program's code to decode one state.
 	DecodeTimeout time.Duration
 	Log           *slog.Logger
@@ -87,7 +89,7 @@ func New(cfg Config) *Inspector {
 		Records: cfg.Store, Shards: int(info.Shards), Store: info.ClusterID,
 		Remote: shared || ins.scattered, Exclusive: info.Exclusive,
 		FindKind: cfg.Kinds.Find, Load: cfg.Node.LoadGrain, Resolve: cfg.Node.ResolveHold, Purging: ins.Repeats.Possible,
-		Measure: cfg.Measure, Now: cfg.Now, DecodeTimeout: cfg.DecodeTimeout, Log: cfg.Log,
+		Measure: cfg.Measure, Now: cfg.Now, DecodeTimeout: cfg.DecodeTimeout, Log: cfg.Log, MemoryBudget: cfg.MemoryBudget,
 	}
 	ins.exports.init()
 	ins.Repeats.over.Store(!info.Durable)

@@ -27,6 +27,10 @@ const (
 	wholeAnswerBytes = 33 << 20
 	// maxMessageBytes limits a key's messages, which share one line of the file.
 	maxMessageBytes = 64 << 20
+	// An exported message takes messageOverhead bytes of memory, and messageCopies times its size: it is decoded, and then
+	// encoded into a buffer that grows.
+	messageOverhead = 512
+	messageCopies   = 3
 )
 
 // readKey reads all records of a key. If the key is too large for one record, r becomes its first part, and readKey
@@ -167,6 +171,9 @@ func (p *exporter) readMessages(ctx context.Context, shard uint32, r *quernv1.Ke
 	prefix := record.AppendMailPrefix(nil, p.name, r.GetKey())
 	var malformed error
 	purged, size := uint64(0), 0
+	exceedsBudget := func() bool {
+		return p.s.MemoryBudget > 0 && int64(messageCopies*size+messageOverhead*len(r.GetMessages())) > p.s.MemoryBudget
+	}
 	err := p.s.Records.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
 		message := new(storev1.MessageRecord)
 		malformed = record.DecodeMessage(bytes.Clone(value), message)
@@ -179,7 +186,7 @@ func (p *exporter) readMessages(ctx context.Context, shard uint32, r *quernv1.Ke
 			r.Messages = append(r.Messages, message)
 			size += len(value)
 		}
-		return malformed == nil && size <= maxMessageBytes
+		return malformed == nil && size <= maxMessageBytes && !exceedsBudget()
 	})
 	if malformed != nil {
 		return undecodable(p.name, r.GetKey(), malformed)
@@ -187,6 +194,10 @@ func (p *exporter) readMessages(ctx context.Context, shard uint32, r *quernv1.Ke
 	if size > maxMessageBytes {
 		return failure.New(failure.Limit, "more than %d bytes of messages wait at %s/%s, which no import could read; let them run first, or make a backup instead",
 			maxMessageBytes, p.name, r.GetKey())
+	}
+	if exceedsBudget() {
+		return failure.New(failure.Limit, "the messages that wait at %s/%s do not fit into the node's memory budget of %d bytes; "+
+			"let them run first, export from a node with more memory, or make a backup instead", p.name, r.GetKey(), p.s.MemoryBudget)
 	}
 	if err != nil {
 		return err

@@ -133,3 +133,21 @@ func TestExportOfManyResults(t *testing.T) {
 		t.Errorf("%d results were exported, want %d", len(seen), results)
 	}
 }
+
+func TestExportOfMessagesKeepsToTheBudget(t *testing.T) {
+	t.Parallel()
+	const messages = 1000
+	var records table
+	for i := range uint64(messages) {
+		records.put(shardOfK, record.AppendMailKey(nil, "Box", "k", i+1), nil)
+	}
+	s, q := newScanner(&records), &quernv1.TransferServiceExportRequest{Kind: "Box", Limit: 10}
+	s.MemoryBudget = 1 << 20
+	if out, err := s.Export(t.Context(), q); err != nil || len(out.GetKeys()) != 1 || len(out.GetKeys()[0].GetMessages()) != messages {
+		t.Fatalf("within the budget: got %d keys, %v", len(out.GetKeys()), err)
+	}
+	s.MemoryBudget = 64 << 10
+	if _, err := s.Export(t.Context(), q); !errors.Is(err, failure.Limit) || !strings.Contains(err.Error(), "memory budget") {
+		t.Errorf("beyond the budget: got %v", err)
+	}
+}

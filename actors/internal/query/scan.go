@@ -43,6 +43,8 @@ type Scanner struct {
 	Purging func() bool
 	// Now returns the time at which expiries are evaluated. If Now is nil, time.Now is used.
 	Now func() time.Time
+	// MemoryBudget limits the bytes of memory that an export uses for the messages of one key. Zero means no limit.
+	MemoryBudget int64
 	// DecodeTimeout is how long List waits for a program's code to decode one state.
 	DecodeTimeout time.Duration
 	Log           *slog.Logger
