@@ -156,7 +156,7 @@ func (ml *mail) crowded() bool {
 	local := &s.rt.mail.dispatcher.local
 	n := int64(s.outbox.Len()) + local.n.Load()
 	bytes := int64(s.outbox.Bytes()) + local.bytes.Load()
-	return n >= messaging.MaxOutboxMessages/4 || bytes >= messaging.MaxOutboxBytes/4
+	return s.rt.work.outbox.isReachedBy(4*n, 4*bytes)
 }
 
 // retryOutbox repeats the deliveries and the load that have failed. An inactive shard must not load its
@@ -167,7 +167,7 @@ func (ml *mail) retryOutbox() {
 	}
 }
 
-// publishOutbox updates the metrics.
+// publishOutbox updates the metrics, and the shard's part of Runtime.workBytes.
 func (ml *mail) publishOutbox() {
 	s := ml.shard
 	paused := 0
@@ -175,6 +175,8 @@ func (ml *mail) publishOutbox() {
 		paused = 1
 	}
 	publishCount(&s.counts.outgoing, s.outbox.Len())
+	carried, carriedBytes := s.outbox.Carried()
+	publishCount(&s.counts.outboxMemory, s.outbox.Bytes()+carriedBytes+(s.outbox.Len()+carried)*messageOverhead)
 	publishCount(&s.counts.paused, paused)
 }
 

@@ -285,13 +285,20 @@ func (ml *mail) refillIfDue(g *grain, ib *inbox) {
 	if o.resume == 0 || o.commits > 0 || !ib.read || g.extra.loadInbox {
 		return
 	}
-	if next := ib.next(s.now()); (next != nil && next.number < o.resume) || (ml.isFull(ib) && !ib.awaitsPage(g)) {
+	if next := ib.next(s.now()); (next != nil && next.number < o.resume) || (ml.isFull(ib) && !ib.awaitsPage(g) && !ml.isFullOfHeld(ib)) {
 		return
 	}
 	o.requested, o.commits = s.numbers.latest(), bits.OnesCount(uint(g.flags&(dirty|committing)))
 	if o.commits == 0 {
 		ml.wantPage(g)
 	}
+}
+
+// isFullOfHeld reports whether an inbox may exceed its limit, because it has nothing but the first messages of held queues. Those
+// neither make room nor leave memory, so the other senders would wait for them. The node's budget still applies.
+func (ml *mail) isFullOfHeld(ib *inbox) bool {
+	n, _ := ib.backlog()
+	return ib.held.volume.n >= n && n <= ib.queues.count() && !ml.shard.rt.lacksMemory()
 }
 
 // awaitsPage reports whether the grain's own messages in memory cannot run before the next page, so that they make no room for it.
