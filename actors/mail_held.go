@@ -24,14 +24,14 @@ const (
 	crowdRest  = int64(time.Second / time.Millisecond)
 	// maxBlocked limits the senders that an inbox bars. The others can still fill it.
 	maxBlocked = 1000
-	// barredAge is the time in milliseconds for which a list of maxBlocked senders is used after it has become outdated.
-	barredAge = 100
+	// blockedAge is the time in milliseconds for which a list of maxBlocked senders is used after it has become outdated.
+	blockedAge = 100
 )
 
 // heldQueues describes the held queues of an inbox.
 type heldQueues struct {
-	volume  volume         // of all their messages
-	blocked *barredSenders // a cache, or nil
+	volume  volume          // of all their messages
+	blocked *blockedSenders // a cache, or nil
 	// expectedAt is when a held message last passed. If isExtended is set, it is instead when the next one was told to return.
 	expectedAt int64
 	isExtended bool
@@ -40,8 +40,8 @@ type heldQueues struct {
 	restsUntil int64
 }
 
-// barredSenders are the senders of held queues that have not stalled.
-type barredSenders struct {
+// blockedSenders are the senders of held queues that have not stalled.
+type blockedSenders struct {
 	all      []messaging.Grain
 	until    int64 // when the first of them stalls
 	listedAt int64
@@ -168,13 +168,13 @@ func (ml *mail) stallsAt(ib *inbox, q *senderQueue) int64 {
 	}
 }
 
-// barredBy returns the senders for which an inbox has no room if its held queues are too long. The caller may keep the list.
-func (ml *mail) barredBy(ib *inbox) *barredSenders {
+// blockedBy returns the senders for which an inbox has no room if its held queues are too long. The caller may keep the list.
+func (ml *mail) blockedBy(ib *inbox) *blockedSenders {
 	now := ml.shard.now()
-	if b := ib.held.blocked; b != nil && now < b.until && (!b.outdated || (ib.queues.count() > maxBlocked && now < b.listedAt+barredAge)) {
+	if b := ib.held.blocked; b != nil && now < b.until && (!b.outdated || (ib.queues.count() > maxBlocked && now < b.listedAt+blockedAge)) {
 		return b
 	}
-	b := &barredSenders{until: messaging.Never, listedAt: now}
+	b := &blockedSenders{until: messaging.Never, listedAt: now}
 	for q := range ib.queues.all {
 		if len(b.all) == maxBlocked {
 			break

@@ -42,12 +42,17 @@ func (b *page) audit(view string) {
 }
 
 // auditWords checks that the tables fit on a screen without breaking a word or a date across lines.
+// On a narrow screen, a list of grains with long texts may scroll instead.
 func (b *page) auditWords(view string, s browser.Screen) {
 	b.Helper()
 	b.SetScreen(s)
 	defer b.SetScreen(browser.Desktop)
 	if broken := b.Run(`() => [...document.querySelectorAll("section > table")].flatMap((table) => {
-		const broken = table.parentNode.scrollWidth > table.parentNode.clientWidth ? ["(the table is too wide)"] : [];
+		const mayScroll = table.matches("#grains:has(.cut)") && innerWidth < 1024;
+		const broken = !mayScroll && table.parentNode.scrollWidth > table.parentNode.clientWidth ? ["(the table is too wide)"] : [];
+		for (const cut of table.querySelectorAll("#grains .cut > *")) {
+			if (cut.scrollWidth > cut.clientWidth && cut.clientWidth < 80) broken.push("(a text is cut to a few letters)");
+		}
 		const texts = document.createTreeWalker(table, NodeFilter.SHOW_TEXT), range = new Range();
 		for (let text; (text = texts.nextNode()); ) {
 			for (const word of text.data.matchAll(/(?<!\S)\w{2,24}(?!\S)/g)) {
