@@ -16,7 +16,8 @@ import (
 //
 // So only a few return then. The others get times up to the one at which half of the crowd should have passed, at the rate
 // that has been observed. The limit thus gets a few tries for each pass. Their times are stored, and cannot be corrected,
-// so a rate is trusted only for a period that grows with the evidence.
+// so a rate is trusted only for a period that grows with the evidence. A limit that has been closed for long may
+// open at any time, so that period is also bounded by the delays that the limit names.
 //
 // The zero value is empty. The methods may be called concurrently.
 type Crowds struct {
@@ -35,12 +36,15 @@ type crowd struct {
 	first int64
 	// passes counts the calls that have succeeded since a time.
 	passes, since int64
+	longest       int64   // the longest delay that the limit has named, but at least minPeriod
 	turn          float64 // in [0, 1); it places the next waiter
 }
 
 const (
 	// smallCrowd is the number of waiters up to which all return exactly.
 	smallCrowd = 8
+	// minPeriod is the least time in milliseconds that each waiter may be assumed to need.
+	minPeriod = int64(time.Second / time.Millisecond)
 	// maxTrust is the largest ratio of a delay to the time for which a rate has been observed.
 	maxTrust = 100
 	// Once a crowd has had manyPasses in more than crowdMemory milliseconds, the earlier half of them is forgotten.
@@ -77,6 +81,7 @@ func (cs *Crowds) Delay(limit kind.Limit, now int64, asked time.Duration) time.D
 	if len(c.returns) > 0 && c.returns[0] <= now { // this is probably that waiter
 		heap.Pop(&c.returns)
 	}
+	c.longest = max(c.longest, asked.Milliseconds(), minPeriod)
 	extra := int64(0)
 	if c.first <= now || due < c.first-asked.Milliseconds() {
 		c.first = due
@@ -113,9 +118,10 @@ func (c *crowd) spread(now int64) int64 {
 		c.since += (now - c.since) / 2
 	}
 	observed, passes := float64(max(0, now-c.since)), float64(c.passes)
-	period := observed * min((1+passes)*(1+passes), maxTrust)
+	half := float64(len(c.returns)) / 2
+	period := min(observed*min((1+passes)*(1+passes), maxTrust), half*float64(c.longest))
 	if c.passes > 0 {
-		period = min(period, float64(len(c.returns))/2*observed/passes)
+		period = min(period, half*observed/passes)
 	}
 	_, c.turn = math.Modf(c.turn + math.Phi) // any number of such steps are evenly spaced
 	return int64(c.turn * period)
