@@ -12,7 +12,8 @@ import "github.com/quern-io/quern/actors/internal/messaging"
 // patienceFactor is the ratio of mail.patience to MailLimits.Stuck.
 const patienceFactor = 6
 
-// patience returns the further milliseconds that a grain gets while its slow handler or task runs, or has named a delay.
+// patience returns the further milliseconds that a grain gets while its slow handler or task runs, or has named a delay,
+// and while its next message waits for a slot.
 func (ml *mail) patience() int64 { return patienceFactor * ml.shard.rt.cfg.Mail.Stuck.Milliseconds() }
 
 // stallAfter returns the time at which something in an inbox stalls that was expected to move at a given time. A pause
@@ -41,7 +42,7 @@ func (ml *mail) stallSince(g *grain, ib *inbox, moved int64) int64 {
 	if ib.waits.line() != nil {
 		return messaging.Never
 	}
-	if g.is(busy) || ib.attempts > 0 {
+	if g.is(busy) || ib.attempts > 0 || ib.slotWait != nil {
 		moved += ml.patience()
 	}
 	return ml.stallAfter(ib, moved)

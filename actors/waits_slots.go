@@ -81,6 +81,7 @@ func (wt *waits) awaitSlot(g *grain, msg *message) {
 		ticket: s.numbers.next(), label: record.TaskLabel{Task: handlerLabel + msg.handler()},
 	}
 	s.gate.charge(2*recordOverhead + len(g.key))
+	s.mail.noteBacklog(g, g.inbox()) // the inbox now stalls later
 }
 
 // awaitsSlot reports whether a message must keep waiting for its slot. The field ib.slotWait must be set.

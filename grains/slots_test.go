@@ -439,3 +439,41 @@ func TestRunsThatWorkKeepTheirSlots(t *testing.T) {
 		}
 	})
 }
+
+// TestWaitForASlotSlowsTheSenders checks that a grain does not count as stuck while others have the slots.
+func TestWaitForASlotSlowsTheSenders(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var (
+			produce = grains.Write[int, int]("Stage", "Produce")
+			consume = grains.Write[int, int]("Stage", "Consume")
+			rounds  = grains.Read[int, int]("Stage", "Rounds")
+		)
+		cfg := actors.Config{Store: durableStore(), SlowHandlerLimit: 1, Mail: actors.MailLimits{Backlog: 10, Inbox: 400}}
+		r := newRigWith(t, cfg, grains.New("Stage",
+			grains.OnWrite(produce, func(state *sheet, t *grains.Turn, left int) (int, error) {
+				state.Runs++
+				for range 10 {
+					consume.Send(t, "sink of "+t.Key(), 0)
+				}
+				if left > 1 {
+					produce.Send(t, t.Key(), left-1)
+				}
+				return 0, nil
+			}),
+			grains.OnWrite(consume, func(_ *sheet, t *grains.SlowTurn, _ int) (int, error) {
+				return 0, lasting(20*time.Second)(sheetHandler{t}, 0)
+			}),
+			grains.OnRead(rounds, func(state *sheet, _ *grains.View, _ int) (int, error) { return state.Runs, nil })))
+		for _, n := range []int{1, 300} { // the first sink takes the slot
+			if _, err := produce.Call(t.Context(), r, fmt.Sprint(n), n); err != nil {
+				t.Fatal(err)
+			}
+			bubble.Pass(time.Second)
+		}
+		bubble.Pass(time.Minute)
+		if got, err := rounds.Call(t.Context(), r, "300", 0); got > 50 || err != nil {
+			t.Errorf("the source has sent %d messages to an inbox for 400: %v", 10*got, err)
+		}
+	})
+}
