@@ -110,7 +110,7 @@ func (carriedTurn) turn(s *shard, _ *grain, c *call) {
 func (ml *mail) acceptCarried() *message {
 	msg, err := ml.shard.outbox.AcceptCarried()
 	if err != nil {
-		panic(err) // the next activation reports the record
+		panic(err) //nolint:forbidigo // the shard has encoded a message that it cannot decode
 	}
 	return msg
 }

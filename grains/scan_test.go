@@ -114,8 +114,8 @@ func TestTaskScansATable(t *testing.T) {
 			}
 		}
 		var values []int
-		for row := range archiveFiles.ScanFrom(a.attempt, "0700") {
-			if values = append(values, row.Value); len(values) == 2 {
+		for row, err := range archiveFiles.ScanFrom(a.attempt, "0700") {
+			if values = append(values, row.Value); err != nil || len(values) == 2 {
 				break
 			}
 		}

@@ -36,9 +36,9 @@ func TestDefaultTimeoutCountsFromTheLastWrite(t *testing.T) {
 			t.Fatalf("the refused write got %v, and the context has %v", err, a.Err())
 		}
 		bubble.Pass(time.Millisecond)
-		for _, err := range []error{a.Err(), context.Cause(a), derived.Err()} {
+		for what, err := range map[string]error{"error": a.Err(), "cause": context.Cause(a), "child": derived.Err()} {
 			if !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("a minute after the last write, the context has %v", err)
+				t.Errorf("a minute after the last write, the context's %s has %v", what, err)
 			}
 		}
 	})
@@ -77,12 +77,12 @@ func TestDefaultTimeoutDoubles(t *testing.T) {
 		e := newErrands(t, actors.Config{}, steps{"start": starts("in", grains.Backoff(time.Millisecond, time.Millisecond))})
 		e.run("k", "start")
 		e.wantAttempt(1).returns("", errBroken) // only a timeout doubles it
-		for i, minutes := range []time.Duration{1, 2, 4, 8, 16, 32, 64, 120, 120} {
+		for i, minutes := range []int{1, 2, 4, 8, 16, 32, 64, 120, 120} {
 			bubble.Pass(time.Second)
 			a := e.wantAttempt(i + 2)
 			<-a.Done()
-			if took := time.Since(a.Began()).Round(time.Minute); took != minutes*time.Minute {
-				t.Fatalf("attempt %d has had %v, want %v", i+2, took, minutes*time.Minute)
+			if took := time.Since(a.Began()).Round(time.Minute); took != time.Duration(minutes)*time.Minute {
+				t.Fatalf("attempt %d has had %v, want %d minutes", i+2, took, minutes)
 			}
 		}
 	})

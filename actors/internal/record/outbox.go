@@ -12,7 +12,7 @@ import (
 )
 
 // A record of TableOutbox is a parcel: messages of one commit, to any shards. Its key has the number of the message that was
-// first when the parcel was made. Its value is an S2 block, because the messages of a commit resemble each other. That
+// first when the parcel was made. Its value is a Snappy block, because the messages of a commit resemble each other. That
 // block has for each message:
 //
 //	uvarint  the shard to which it goes
@@ -87,7 +87,7 @@ func AppendOutboxValue(b, key, content []byte) []byte {
 		return append(b, content...)
 	}
 	b = slices.Grow(b, s2.MaxEncodedLen(len(content)))
-	return b[:len(b)+len(s2.Encode(b[len(b):cap(b)], content))]
+	return b[:len(b)+len(s2.EncodeSnappy(b[len(b):cap(b)], content))]
 }
 
 // OutboxContent is the reverse of AppendOutboxValue. It checks the key, and does not retain value.

@@ -1,6 +1,9 @@
 package taskpool
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 const (
 	// RunBytes is the memory of a run apart from its data. Most of it is the stack of a goroutine.
@@ -196,8 +199,7 @@ func (p *Pool) stalled() bool {
 
 // lend passes on the slots of the runs that wait for grains, as far as there is memory. The caller must hold p.mu.
 func (p *Pool) lend() {
-	for i := len(p.running) - 1; i >= 0; i-- { // vacate moves the last slot to i
-		s := p.running[i]
+	for _, s := range slices.Backward(p.running) { // vacate moves the last slot to the place of s
 		hasMemory := p.Room == 0 || p.lent+RunBytes+s.bytes <= lentRooms*p.Room
 		if !s.run.AwaitsGrain() || !hasMemory {
 			continue
