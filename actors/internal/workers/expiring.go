@@ -25,7 +25,9 @@ func (c *ExpiringContext) Err() error {
 // Expire ends the context as if its deadline had passed.
 func (c *ExpiringContext) Expire() {
 	c.expired.Store(true)
-	c.EndWith(context.DeadlineExceeded)
+	if c.Remaining() > 0 { // otherwise its own timer ends it, which gives derived contexts the right error too
+		c.EndWith(context.DeadlineExceeded)
+	}
 }
 
 // Expired reports whether Expire has been called.
