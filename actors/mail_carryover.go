@@ -17,7 +17,7 @@ const carryPatience = int64(500 * time.Millisecond / time.Millisecond)
 // beginCommit makes the commit that is starting store the messages that are left in the shard's queue.
 func (ml *mail) beginCommit() {
 	s := ml.shard
-	left := slices.DeleteFunc(ml.leaveJoint(), func(msg *message) bool { return !ml.acceptPassed(msg) })
+	left := slices.DeleteFunc(ml.leaveJoint(), func(msg *message) bool { return msg.copiedBy != nil && !ml.acceptCopy(msg) })
 	if len(left) == 0 {
 		return
 	}
@@ -125,7 +125,7 @@ func (ml *mail) runCarried(c *call, length int) {
 		msg := ml.acceptCarried() // before the delivery, because the handler may never return
 		bytes += msg.bytes
 		if s.now()-msg.GetSentAtMs() < carryPatience {
-			ml.deliverPassed(msg, c)
+			ml.deliver(msg, ml.runnerOf(msg, c))
 		} else {
 			ml.deliver(msg, nil)
 		}

@@ -36,13 +36,9 @@ type queueWaiter struct {
 	timer *time.Timer // ends the wait
 }
 
-// noteFlow follows a turn that has sent messages. The first that goes to another shard stands for all.
+// noteFlow follows a turn that has sent several messages. The first that goes to another shard stands for all.
 func (ml *mail) noteFlow(sender *inbox, sent []kind.Message) {
 	s := ml.shard
-	sender.multiplies = false
-	if len(sent) < 2 {
-		return
-	}
 	for i := range sent {
 		if to := keyspace.Shard(sent[i].Key, uint32(len(s.rt.shards))); to != s.id && sent[i].Due == 0 && !sent[i].Cancel {
 			sender.multiplies = true

@@ -357,6 +357,16 @@ func (m *machine) find(name string) *handler {
 	return nil
 }
 
+// handlerOf is like find. It compares no names if the method is the very one that the kind has bound.
+func (m *machine) handlerOf(of *method) *handler {
+	for _, h := range m.handlers {
+		if h.method == of {
+			return h
+		}
+	}
+	return m.find(of.name)
+}
+
 func wordRune(r rune) bool {
 	return r == '_' || ('0' <= r && r <= '9') || ('A' <= r && r <= 'Z') || ('a' <= r && r <= 'z')
 }
