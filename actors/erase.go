@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"maps"
@@ -87,14 +86,11 @@ func (s *shard) deleteDelivered(ctx context.Context) error {
 	if err := run(first); err != nil || len(first.receivers) == 0 {
 		return err
 	}
-	arrivals := record.Arrivals{Read: func(shard uint32, key []byte) (value []byte, err error) {
-		err = s.rt.store.Read(storage.Settled(ctx), shard, [][]byte{key}, func(_ int, found []byte) { value = bytes.Clone(found) })
-		return value, err
-	}}
+	arrivals := record.Arrivals{Store: s.rt.store}
 	accepted := make(map[uint32]uint64)
 	for _, to := range first.receivers {
 		var err error
-		if accepted[to], err = arrivals.Accepted(to, s.id); err != nil {
+		if accepted[to], err = arrivals.Accepted(storage.Settled(ctx), to, s.id); err != nil {
 			return err
 		}
 	}

@@ -61,7 +61,7 @@ func (p *Past) noteMessage(r *storage.Record) {
 func (p *Past) LaterMessages(ctx context.Context, store storage.Reader, began, to int64, yield func(*quernv1.LaterMessage)) error {
 	// The outboxes come first, so that a message which arrives meanwhile is not missed.
 	inTransit := make(map[string]bool)
-	arrivals := record.Arrivals{Read: func(shard uint32, key []byte) ([]byte, error) { return readRecord(ctx, store, shard, key) }}
+	arrivals := record.Arrivals{Store: store}
 	for shard := range p.of.shards {
 		var failed error
 		err := store.Scan(ctx, shard, []byte{record.TableOutbox}, []byte{record.TableOutbox + 1}, func(key, value []byte) bool {
@@ -71,7 +71,7 @@ func (p *Past) LaterMessages(ctx context.Context, store storage.Reader, began, t
 					continue
 				}
 				var arrived bool
-				if arrived, failed = arrivals.Has(shard, out); failed != nil {
+				if arrived, failed = arrivals.Has(ctx, shard, out); failed != nil {
 					return false
 				}
 				if !arrived {

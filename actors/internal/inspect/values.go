@@ -197,10 +197,12 @@ func (rd *valueReader) readStoredMessage(value []byte) {
 
 // readOutgoing yields the values of the messages in a record of an outbox, except for those that have arrived.
 func (rd *valueReader) readOutgoing(ctx context.Context, shard uint32, stored storage.Record) error {
-	arrivals := record.Arrivals{Read: func(shard uint32, key []byte) ([]byte, error) { return rd.from.readRecord(ctx, shard, key) }}
+	ctx, cancel := context.WithTimeout(ctx, host.ReadTimeout)
+	defer cancel()
+	arrivals := record.Arrivals{Store: rd.from.scanner.Records}
 	messages, _ := record.ParseOutbox(stored.Key, stored.Value) // no program can misread an outbox that its shard cannot load
 	for _, m := range messages {
-		arrived, err := arrivals.Has(shard, m)
+		arrived, err := arrivals.Has(ctx, shard, m)
 		if err != nil {
 			return err
 		}

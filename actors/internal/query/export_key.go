@@ -207,9 +207,9 @@ func (p *exporter) readMessages(ctx context.Context, shard uint32, r *quernv1.Ke
 
 // addIncoming adds to r the messages in outboxes that the key's shard has not accepted yet.
 func (p *exporter) addIncoming(ctx context.Context, r *quernv1.KeyRecord) error {
-	arrivals := record.Arrivals{Read: func(shard uint32, key []byte) ([]byte, error) { return p.s.readRecord(ctx, shard, key) }}
+	arrivals := record.Arrivals{Store: p.s.Records}
 	for _, sent := range p.incoming[r.GetKey()] {
-		arrived, err := arrivals.Has(sent.outbox, sent.Outgoing)
+		arrived, err := arrivals.Has(ctx, sent.outbox, sent.Outgoing)
 		if err != nil {
 			return err
 		}

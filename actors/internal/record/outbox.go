@@ -1,6 +1,7 @@
 package record
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -9,6 +10,7 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"github.com/quern-io/quern/keyspace"
+	"github.com/quern-io/quern/storage"
 )
 
 // A record of TableOutbox is a parcel: messages of one commit, to any shards. Its key has the number of the message that was
@@ -176,35 +178,35 @@ func (t Taken) Add(key, value []byte) bool {
 }
 
 // Arrivals finds out which messages of outboxes have arrived. Their records can stay until the sender's next commit, which
-// an idle shard never makes. Arrivals reads each accepted number once.
+// an idle shard never makes. Arrivals reads the accepted numbers of each receiving shard once, in one scan.
 type Arrivals struct {
-	// Read returns the value of a record, or nil if there is none.
-	Read  func(shard uint32, key []byte) ([]byte, error)
-	known map[[2]uint32]uint64
+	Store storage.Reader
+	taken map[uint32]Taken // by receiving shard
 }
 
-// Has reports whether a message in the outbox of the given shard has been accepted. It returns the error of Read.
-func (a *Arrivals) Has(outbox uint32, m Outgoing) (bool, error) {
-	highest, err := a.Accepted(m.Ends(outbox))
+// Has reports whether a message in the outbox of the given shard has been accepted. It returns the store's error.
+func (a *Arrivals) Has(ctx context.Context, outbox uint32, m Outgoing) (bool, error) {
+	to, from := m.Ends(outbox)
+	highest, err := a.Accepted(ctx, to, from)
 	return m.Number <= highest, err
 }
 
-// Accepted returns the highest number that a shard has accepted from another, or else the error of Read.
-func (a *Arrivals) Accepted(to, from uint32) (uint64, error) {
-	if highest, ok := a.known[[2]uint32{to, from}]; ok {
-		return highest, nil
+// Accepted returns the highest number that a shard has accepted from another, or else the store's error.
+func (a *Arrivals) Accepted(ctx context.Context, to, from uint32) (uint64, error) {
+	if taken, ok := a.taken[to]; ok {
+		return taken[from], nil
 	}
 	taken := make(Taken)
-	for _, key := range [][]byte{AppendTakenBlockKey(nil, from), AppendTakenKey(nil, from)} {
-		value, err := a.Read(to, key)
-		if err != nil {
-			return 0, err
-		}
-		taken.Add(key, value) // a record that is missing or malformed accepts nothing
+	err := a.Store.Scan(ctx, to, []byte{TableTaken}, []byte{TableTaken + 1}, func(key, value []byte) bool {
+		taken.Add(key, value) // a malformed record accepts nothing
+		return true
+	})
+	if err != nil {
+		return 0, err
 	}
-	if a.known == nil {
-		a.known = make(map[[2]uint32]uint64)
+	if a.taken == nil {
+		a.taken = make(map[uint32]Taken)
 	}
-	a.known[[2]uint32{to, from}] = taken[from]
+	a.taken[to] = taken
 	return taken[from], nil
 }

@@ -1,10 +1,12 @@
 package record_test
 
 import (
+	"context"
 	"fmt"
 	"testing"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/storage"
 )
 
 const (
@@ -46,23 +48,42 @@ func TestBothFormsOfOutgoingMessagesAreRead(t *testing.T) {
 
 func TestArrivalsFollowTheHigherOfBothForms(t *testing.T) {
 	t.Parallel()
-	records := map[string]string{
-		"1 y\x00\x01":         "\x01\x00\x00\x00\x00\x00\x00\x00\x05\x02\x00\x00\x00\x00\x00\x00\x00\x05",
-		"1 y\x00\x00\x00\x41": "\x00\x00\x00\x00\x00\x00\x00\x03",
-		"1 y\x00\x00\x00\x42": "\x00\x00\x00\x00\x00\x00\x00\x07",
-		"9 y\x04\x00":         string(record.AppendTaken(nil, record.Carryover, 4)),
-	}
-	arrivals := record.Arrivals{Read: func(shard uint32, key []byte) ([]byte, error) {
-		return []byte(records[fmt.Sprintf("%d %s", shard, key)]), nil
+	store := &takenRecords{records: map[uint32]map[string]string{
+		1: {
+			"y\x00\x01":         "\x01\x00\x00\x00\x00\x00\x00\x00\x05\x02\x00\x00\x00\x00\x00\x00\x00\x05",
+			"y\x00\x00\x00\x41": "\x00\x00\x00\x00\x00\x00\x00\x03",
+			"y\x00\x00\x00\x42": "\x00\x00\x00\x00\x00\x00\x00\x07",
+		},
+		9: {"y\x04\x00": string(record.AppendTaken(nil, record.Carryover, 4))},
 	}}
+	arrivals := record.Arrivals{Store: store}
 	for _, row := range []struct {
 		from, to uint32
 		highest  uint64
 	}{{65, 1, 5}, {66, 1, 7}, {67, 1, 0}, {65, 2, 0}, {9, record.Carryover, 4}} {
 		for _, number := range []uint64{row.highest, row.highest + 1} {
-			if got, err := arrivals.Has(row.from, record.Outgoing{To: row.to, Number: number}); err != nil || got != (number == row.highest) {
+			if got, err := arrivals.Has(t.Context(), row.from, record.Outgoing{To: row.to, Number: number}); err != nil || got != (number == row.highest) {
 				t.Errorf("%+v: message %d has arrived: %t, %v", row, number, got, err)
 			}
 		}
 	}
+	if store.scans != 3 {
+		t.Errorf("three receiving shards have taken %d scans", store.scans)
+	}
+}
+
+// takenRecords is a store that has only records of TableTaken.
+type takenRecords struct {
+	storage.Reader
+
+	records map[uint32]map[string]string
+	scans   int
+}
+
+func (s *takenRecords) Scan(_ context.Context, shard uint32, _, _ []byte, yield func(key, value []byte) bool) error {
+	s.scans++
+	for key, value := range s.records[shard] {
+		yield([]byte(key), []byte(value))
+	}
+	return nil
 }
