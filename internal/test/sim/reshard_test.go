@@ -70,7 +70,7 @@ func (o *operator) reshard(l *load) bool {
 // transfer is like eventually for a step that reads or writes all keys, and so needs a longer timeout.
 func (w *world) transfer(what string, step func(context.Context) error) bool {
 	return w.eventually(what, func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), progressBound)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*progressBound) // an export of 256 distant shards takes two minutes
 		defer cancel()
 		return step(ctx)
 	})
