@@ -196,9 +196,11 @@ func TestPageOfRareMatches(t *testing.T) {
 		for i := range 100 {
 			r.set(fmt.Sprint("k", i), order{Placed: dayOf(i), Paid: i%45 == 0})
 		}
-		page, next, err := byRow.Where("Paid", "=", true).Page(t.Context(), r, grains.Range[row]{}, 2)
-		if err != nil || len(page) != 2 || page[1].Key != "k45" || next != page[1].Cursor {
-			t.Errorf("got %v, %q, %v", page, next, err)
+		for range 2 { // a checkpoint may have taken all rows out of memory, and the first read brings them back
+			page, next, err := byRow.Where("Paid", "=", true).Page(t.Context(), r, grains.Range[row]{}, 2)
+			if err != nil || len(page) != 2 || page[1].Key != "k45" || next != page[1].Cursor {
+				t.Errorf("got %v, %q, %v", page, next, err)
+			}
 		}
 	})
 }
