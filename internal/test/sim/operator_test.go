@@ -286,6 +286,7 @@ func (o *operator) wipe() {
 		m.disk.replace()
 	}
 	o.world.consul.Empty()
+	o.world.wiped.Store(true)
 }
 
 // restore restores the cluster from its backup, following the steps in docs/reference/backup.md.

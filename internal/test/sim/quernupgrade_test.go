@@ -27,7 +27,7 @@ func (a authority) PutRecord(ctx context.Context, s cluster.Session, r cluster.R
 	if w.uses(quernUpgrade) && r.Features.Has(node.Release) {
 		w.take(completedUpgrade)
 		for _, m := range w.members() {
-			if p := m.last(); p != nil && p.runsPreviousRelease() {
+			if p := m.last(); p != nil && p.runsPreviousRelease() && !w.wiped.Load() {
 				w.violate("the cluster records its new release before %s has run it", m.name)
 			}
 		}

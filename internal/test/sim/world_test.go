@@ -75,6 +75,9 @@ type world struct {
 	batched    map[string]int
 	taken      map[path]int
 	violations []string
+
+	// wiped is set once the operator has deleted the first cluster, whose processes are then no members.
+	wiped atomic.Bool
 }
 
 // simulate runs a plan in the caller's bubble, and writes the logs of all nodes to output.
