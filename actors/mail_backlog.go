@@ -66,14 +66,14 @@ func (ml *mail) noteBacklog(g *grain, ib *inbox) {
 	now := messaging.Backlog{Kind: s.rt.catalog.CurrentName(name), Key: g.key, Shard: s.id, Messages: n, Reached: ib.reached}
 	times := messaging.BacklogTimes{Moved: ib.movedAt, Stuck: ml.stuckAt(g, ib), Present: s.now()}
 	if o != nil {
-		now.Messages, now.Uncounted = n+o.counted.n, o.n-o.counted.n
+		now.Messages, now.Uncounted = n+o.counted.n, o.n-o.tasks-o.counted.n
 		fullness += max(float64(o.counted.n)/float64(limits.Inbox), float64(o.counted.bytes)/inboxBytes)
 		ml.refillIfDue(g, ib)
 	}
-	ml.reportEndless(g, now.Messages+now.Uncounted)
+	ml.reportEndless(g, n+o.size())
 	now.Slows, now.Large = fullness >= slowingFullness, fullness >= largeFullness
 	now.Line = ib.waits.line()
-	if held := ib.held.volume; held.n >= limits.Backlog || held.bytes >= mailBytes || (held.n > 0 && o != nil) {
+	if held := ib.held.volume; held.n >= limits.Backlog || held.bytes >= mailBytes || (held.n > 0 && o != nil && o.n > o.tasks) {
 		blocked := ml.blockedBy(ib)
 		now.Blocked, times.Stuck = blocked.all, min(times.Stuck, blocked.until)
 	}

@@ -1,6 +1,8 @@
 package actors
 
 import (
+	"strings"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -23,6 +25,9 @@ func (ml *mail) refuseDeletion(g *grain, ib *inbox, sent []kind.Message, at int)
 		if msg.reminder && !msg.GetTask().GetCanceled() && (isTask || isOther(msg.GetKind(), msg.GetKey())) && !kind.Cancels(sent, msg.GetName()) {
 			return deletionLoses(isTask, msg.GetKind(), msg.handler())
 		}
+	}
+	if method := ib.anySurplus(); method != "" {
+		return deletionLoses(true, ml.shard.rt.catalog.CurrentName(g.kind.kind.Name()), strings.TrimPrefix(method, kind.TaskPrefix))
 	}
 	return nil
 }

@@ -266,4 +266,9 @@ func (ml *mail) expire(g *grain) {
 			ml.markChanged(g, msg)
 		}
 	}
+	for _, msg := range ib.surplusTasks(g) {
+		msg.Task.AfterExpiry = true
+		ml.markChanged(g, msg)
+	}
+	ml.markSurplus(g, ib, record.ExpiredTasks)
 }

@@ -15,7 +15,8 @@ import (
 // Thousands of senders can be put off until the same time, at which only one may pass. So a message that is put off a second
 // time joins the crowd, whose messages are tried only as long as some of them pass. After crowdTries refusals in a row, the
 // crowd rests until the time that the handler has named, or for crowdRest if that is sooner, because the grain may have
-// several limits. The cost of a pass thus does not depend on the size of the crowd.
+// several limits. The cost of a pass thus does not depend on the size of the crowd. Reminders have no queues, and
+// their times are stored, so they are spread like the tasks that wait for a limit; see messaging.Crowds.
 
 const (
 	// crowdFrom is the number of times that a message is put off before it joins the crowd.
@@ -119,6 +120,9 @@ func (msg *message) deferred() bool {
 // the handler once more after a load.
 func (ml *mail) retryAfter(g *grain, ib *inbox, msg *message, delay time.Duration) {
 	s, q, hadFailed := ml.shard, msg.queue, msg.GetFailure() != ""
+	if q == nil && ib.schedule.Len() > crowdTries {
+		delay = s.rt.mail.crowds.DelayBriefly(g.limitOf(msg), s.now(), delay)
+	}
 	msg.Failures, msg.Failure = 1, ""
 	msg.NextAtMs = ceilMillis(time.UnixMilli(s.now()).Add(delay))
 	if q != nil {
@@ -134,6 +138,18 @@ func (ml *mail) retryAfter(g *grain, ib *inbox, msg *message, delay time.Duratio
 	ml.noteChanged(g, ib, msg)
 	s.needsFlush = true
 	s.gate.markDirtyExceptState(g) // the commit moves the timer
+}
+
+// limitOf identifies the crowd of the reminders that have the same handler as one of the grain.
+func (g *grain) limitOf(msg *message) kind.Limit {
+	return kind.Limit{Kind: g.kind.kind.Name(), Key: g.key, Method: kind.TickPrefix + msg.handler()} // the callers of the method are another crowd
+}
+
+// notePass is called after a message has succeeded. Its run has been counted as a failure, and so has its last "not now".
+func (ml *mail) notePass(g *grain, msg *message) {
+	if msg.GetFailures() == 2 && msg.GetFailure() == "" && msg.inSchedule() {
+		ml.shard.rt.mail.crowds.Passed(g.limitOf(msg))
+	}
 }
 
 // spreadOut lengthens the delay for which a slow handler or a task has asked, if it waits in a crowd for another grain's limit.

@@ -104,8 +104,8 @@ func (ml *mail) continueLoad(g *grain, ib *inbox, page *inboxPage) {
 	arrived := ml.setAside(g, ib, load.arrivedFrom)
 	for _, msg := range page.messages {
 		switch {
-		case msg.number == record.PurgedMessages:
-			ib.ownOverflow().purge = msg
+		case msg.number < record.MarkCount:
+			ib.ownOverflow().marks[msg.number] = msg
 		case msg.number < load.arrivedFrom && !ml.leaveInStore(g, ib, msg):
 			ml.addLoaded(g, ib, msg)
 		}

@@ -156,7 +156,7 @@ func (ml *mail) crowded() bool {
 	local := &s.rt.mail.dispatcher.local
 	n := int64(s.outbox.Len()) + local.n.Load()
 	bytes := int64(s.outbox.Bytes()) + local.bytes.Load()
-	return s.rt.work.outbox.isReachedBy(4*n, 4*bytes)
+	return s.rt.work.outbox.isReachedBy(4*n, 4*bytes) || ml.exceedsTransitShare()
 }
 
 // retryOutbox repeats the deliveries and the load that have failed. An inactive shard must not load its

@@ -3,7 +3,6 @@ package actors
 import (
 	"cmp"
 	"log/slog"
-	"math"
 	"math/bits"
 	"slices"
 	"time"
@@ -12,12 +11,14 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
-// Every waiting message has a record, and normally it is in memory too. An inbox overflows in two cases, in which some
+// Every waiting message has a record, and normally it is in memory too. An inbox overflows in four cases, in which some
 // messages are only in the store:
 //
 //   - A queue cannot run, and has stalled or takes memory that is needed. Its first message stays in memory, and the later
 //     ones leave. The sender of a stalled queue need not wait for room; see mail_stall.go.
 //   - The inbox is full. That happens in a cycle, or if very many senders have stalled, or continue at once.
+//   - The grain has more tasks than it can run; see mail_surplus.go.
+//   - The entries of its subscriptions would fill the inbox, although each publisher sends only a few.
 //
 // The invariant is that the messages in memory are the first ones of their sender. A span describes where the others
 // are. It takes the sender's new messages too, and is read in pages once the sender has none left in memory. A page is
@@ -29,7 +30,9 @@ import (
 type overflow struct {
 	senders map[keyID]*span
 	others  *span // for the senders that have no span; nil unless the inbox has been full
+	feeds   *span // for all subscriptions, or nil
 	n       int   // the number of those messages
+	tasks   int   // the surplus tasks among them
 	// counted is the part of them for which senders must wait. It omits what has arrived for a stuck span, and each message
 	// that is read removes half a message. So senders continue at half the recipient's rate until it has caught up.
 	counted volume
@@ -41,7 +44,7 @@ type overflow struct {
 	// A page waits for the grain's commits, of which there can be two. It covers the numbers up to requested.
 	commits   int
 	requested uint64
-	purge     *message // nil unless the store has messages that a purge has removed; see record.PurgedMessages
+	marks     [record.MarkCount]*message // nil for those that the inbox lacks; see mail_marks.go
 }
 
 // span is a range of numbers, in which some senders' messages are only in the store. All their later messages join it.
@@ -50,14 +53,23 @@ type span struct {
 	created    uint64 // the shard's latest number at that time
 	inMemory   int    // the sender's earlier messages
 	stuck      bool
+	// ofTasks and ofFeeds are set for the spans whose messages delay no sender.
+	ofTasks, ofFeeds bool
+	lacksRoom        bool // the entries in memory must first make room
 }
 
-func (sp *span) readable() bool { return sp.inMemory == 0 && sp.from <= sp.last }
+func (sp *span) readable() bool { return sp.inMemory == 0 && !sp.lacksRoom && sp.from <= sp.last }
+
+// counts reports whether the span's new messages are part of overflow.counted.
+func (sp *span) counts() bool { return !sp.stuck && !sp.ofTasks && !sp.ofFeeds }
 
 // mayOverflow reports whether a message in g's inbox may leave memory. The other messages have their own limits, or g can
 // cancel them.
 func (msg *message) mayOverflow(g *grain) bool {
-	return msg.GetRefusal() == nil && !msg.ofFeed() && (!msg.sentBy(g) || (msg.GetDueAtMs() == 0 && msg.GetName() == ""))
+	if msg.ofFeed() {
+		return msg.isForSubscriber()
+	}
+	return msg.GetRefusal() == nil && (!msg.sentBy(g) || (msg.GetDueAtMs() == 0 && msg.GetName() == ""))
 }
 
 // precedes reports whether the store may have an earlier message of the same queue as one that is in memory. That is possible
@@ -67,24 +79,45 @@ func (o *overflow) precedes(msg *message) bool {
 	return sp != nil && sp.from <= sp.last && msg.GetRefusal() == nil && !msg.ofFeed()
 }
 
-func (msg *message) sender() keyID { return keyID{msg.GetFromKind(), msg.GetFromKey()} }
+// sender returns the grain that has sent the message. The surplus tasks with one method count as a sender of their own.
+func (msg *message) sender() keyID {
+	if msg.isSurplus() {
+		return keyID{kind: msg.GetMethod()}
+	}
+	return keyID{msg.GetFromKind(), msg.GetFromKey()}
+}
 
 // spanOf returns the span that has, or would have, a message, or nil.
 func (o *overflow) spanOf(msg *message) *span {
 	if o == nil {
 		return nil
 	}
-	if sp := cmp.Or(o.senders[msg.sender()], o.others); sp != nil && msg.number >= sp.from {
+	if sp := o.spanFor(msg); sp != nil && msg.number >= sp.from {
 		return sp
 	}
 	return nil
+}
+
+// spanFor is like spanOf, but ignores the number of the message.
+func (o *overflow) spanFor(msg *message) *span {
+	switch {
+	case msg.ofFeed():
+		return o.feeds
+	case msg.isSurplus():
+		return o.senders[msg.sender()]
+	default:
+		return cmp.Or(o.senders[msg.sender()], o.others)
+	}
 }
 
 // add notes that a message is only in the store.
 func (o *overflow) add(sp *span, msg *message) {
 	sp.last = max(sp.last, msg.number)
 	o.n++
-	if !sp.stuck {
+	if sp.ofTasks {
+		o.tasks++
+	}
+	if sp.counts() {
 		o.counted.add(msg.volume(), 1)
 	}
 	o.note(sp)
@@ -99,7 +132,7 @@ func (o *overflow) note(sp *span) {
 
 // count is like inbox.count.
 func (o *overflow) count(g *grain, msg *message, n int) {
-	if sp := o.senders[msg.sender()]; sp != nil && msg.mayOverflow(g) {
+	if sp := o.senders[msg.sender()]; sp != nil && !msg.ofFeed() && msg.mayOverflow(g) {
 		sp.inMemory += n
 		if sp.stuck && sp.inMemory == 0 {
 			sp.stuck, o.recovered = false, true
@@ -137,18 +170,25 @@ func (ib *inbox) isLarge() bool { return ib.overflow != nil || ib.reported.Liste
 
 // keepArrival adds a message that has been delivered to an inbox.
 func (ml *mail) keepArrival(g *grain, ib *inbox, msg *message) (inMemory bool) {
-	if ib.isLarge() && ib.read && msg.mayOverflow(g) {
-		ml.spillIfDue(g, ib)
-		ml.renumber(msg)
-		if ml.leaveInStore(g, ib, msg) {
-			ml.shard.counts.overflowed.Add(1)
-			ml.addToCommit(g, ib, msg)
-			ml.noteBacklog(g, ib)
-			return false
-		}
+	if !ib.read || !(ib.isLarge() || (msg.ofFeed() && ml.isFullOfEntries(ib))) || !msg.mayOverflow(g) {
+		ml.keep(g, ib, msg)
+		return true
 	}
-	ml.keep(g, ib, msg)
-	return true
+	ml.spillIfDue(g, ib)
+	return ml.keepOrOverflow(g, ib, msg)
+}
+
+// keepOrOverflow adds a new message to an inbox that has been read.
+func (ml *mail) keepOrOverflow(g *grain, ib *inbox, msg *message) (inMemory bool) {
+	ml.renumber(msg)
+	if !ml.leaveInStore(g, ib, msg) {
+		ml.keep(g, ib, msg)
+		return true
+	}
+	ml.shard.counts.overflowed.Add(1)
+	ml.addToCommit(g, ib, msg)
+	ml.noteBacklog(g, ib)
+	return false
 }
 
 // leaveInStore reports whether the newest message of an inbox must stay out of memory, and then adds it to a span.
@@ -158,17 +198,44 @@ func (ml *mail) leaveInStore(g *grain, ib *inbox, msg *message) bool {
 	}
 	sp := ib.overflow.spanOf(msg)
 	if sp == nil {
-		if !ml.isFull(ib) && !ib.overflow.hasPurged(msg) {
+		if !ml.lacksRoomFor(ib, msg) && !ib.overflow.isMarked(msg) {
 			return false
 		}
-		sp = &span{from: msg.number}
-		ib.ownOverflow().others = sp
+		sp = ib.openSpan(msg)
 	}
 	if sp == ib.overflow.others {
 		sp.stuck = ml.stuckAt(g, ib) <= ml.shard.now()
 	}
 	ib.overflow.add(sp, msg)
 	return true
+}
+
+// lacksRoomFor reports whether a message that belongs to no span must begin one.
+func (ml *mail) lacksRoomFor(ib *inbox, msg *message) bool {
+	switch {
+	case msg.ofFeed(): // release 0.10.0 would not apply the mark of a purge to an entry
+		return ml.isFullOfEntries(ib) && ml.shard.rt.useNewForms()
+	case msg.isSurplus():
+		q := ib.queues.of(msg)
+		return q != nil && (q.volume.n >= ml.shard.rt.cfg.Mail.Page || q.volume.bytes >= mailBytes)
+	default:
+		return ml.isFull(ib)
+	}
+}
+
+// openSpan adds a span that begins with the newest message of an inbox.
+func (ib *inbox) openSpan(msg *message) *span {
+	o, sp := ib.ownOverflow(), &span{from: msg.number, ofTasks: msg.isSurplus(), ofFeeds: msg.ofFeed()}
+	switch {
+	case sp.ofFeeds:
+		o.feeds = sp
+	case sp.ofTasks:
+		sp.inMemory = ib.tasks.surplus[msg.GetMethod()]
+		o.senders[msg.sender()] = sp
+	default:
+		o.others = sp
+	}
+	return sp
 }
 
 // spillIfDue limits the calls of spill, which visits all queues.
@@ -228,7 +295,7 @@ func (ml *mail) spillQueue(g *grain, ib *inbox, q *senderQueue) {
 			continue
 		}
 		if sp == nil {
-			sp = ib.ownOverflow().extendDown(msg.sender(), msg.number, ml.shard.numbers.next())
+			sp = ib.ownOverflow().extendDown(msg, ml.shard.numbers.next())
 			if q.first().mayOverflow(g) {
 				sp.inMemory = 1
 			}
@@ -251,13 +318,13 @@ func (o *overflow) markStuck(sender keyID) bool {
 	return true
 }
 
-// extendDown gives a sender a span that begins at a number, and covers all its messages in the store.
-func (o *overflow) extendDown(sender keyID, from, created uint64) *span {
-	sp := &span{from: from, created: created}
-	if was := cmp.Or(o.senders[sender], o.others); was != nil {
+// extendDown gives a sender a span that begins with a message, and covers all its messages in the store.
+func (o *overflow) extendDown(msg *message, created uint64) *span {
+	sp := &span{from: msg.number, created: created, ofTasks: msg.isSurplus()}
+	if was := o.spanFor(msg); was != nil {
 		sp.last = was.last
 	}
-	o.senders[sender] = sp
+	o.senders[msg.sender()] = sp
 	return sp
 }
 
@@ -282,6 +349,10 @@ func (ml *mail) retryStuck(g *grain, ib *inbox) {
 // refillIfDue requests the next page of the overflow once no older message can run.
 func (ml *mail) refillIfDue(g *grain, ib *inbox) {
 	s, o := ml.shard, ib.overflow
+	if sp := o.feeds; sp != nil && sp.lacksRoom != ml.entriesExhaustMemory(ib) {
+		sp.lacksRoom = !sp.lacksRoom
+		o.findResume()
+	}
 	if o.resume == 0 || o.commits > 0 || !ib.read || g.extra.loadInbox {
 		return
 	}
@@ -341,15 +412,14 @@ func (ml *mail) refill(g *grain, ib *inbox, page *inboxPage) {
 	}
 	var read volume
 	for _, msg := range taken {
-		read.add(msg.volume(), 1)
-		if o.hasPurged(msg) {
-			msg.gone = true
-			ml.addToCommit(g, ib, msg)
-		} else {
-			ml.addLoaded(g, ib, msg)
+		if msg.isSurplus() {
+			o.tasks--
+		} else if !msg.ofFeed() {
+			read.add(msg.volume(), 1)
 		}
+		ml.addRefilled(g, ib, msg)
 	}
-	o.n -= read.n
+	o.n -= len(taken)
 	o.counted = volume{n: max(0, o.counted.n-(read.n+1)/2), bytes: max(0, o.counted.bytes-read.bytes/2)}
 	ml.trimOverflow(g, ib)
 	for _, q := range slices.Collect(ib.queues.from(g.key)) { // see overflow.precedes
@@ -364,57 +434,44 @@ func (o *overflow) spans(yield func(*span) bool) {
 			return
 		}
 	}
-	if o.others != nil {
-		yield(o.others)
+	for _, sp := range [...]*span{o.others, o.feeds} {
+		if sp != nil && !yield(sp) {
+			return
+		}
 	}
 }
 
-// trimOverflow removes the spans that have been read, and the mark of a purge that is complete.
+// findResume sets the field resume.
+func (o *overflow) findResume() {
+	o.resume = 0
+	for sp := range o.spans {
+		o.note(sp)
+	}
+}
+
+// trimOverflow removes the spans that have been read, and the marks that have been applied.
 func (ml *mail) trimOverflow(g *grain, ib *inbox) {
 	o := ib.overflow
 	if o.others != nil && o.others.from > o.others.last {
 		o.others = nil
 	}
-	for sender, sp := range o.senders {
-		if sp.from > sp.last && (o.others == nil || o.others.from >= sp.from) { // or else others would read its messages again
-			delete(o.senders, sender)
-		}
+	if o.feeds != nil && o.feeds.from > o.feeds.last {
+		o.feeds = nil
 	}
-	first, anyCounts := uint64(math.MaxUint64), false
-	o.resume = 0
-	for sp := range o.spans {
-		o.note(sp)
-		first = min(first, sp.from)
-		anyCounts = anyCounts || !sp.stuck
+	anyCounts := o.others != nil && o.others.counts()
+	for sender, sp := range o.senders {
+		if sp.from > sp.last && (sp.ofTasks || o.others == nil || o.others.from >= sp.from) { // or else others would read its messages again
+			delete(o.senders, sender)
+		} else if sp.counts() {
+			anyCounts = true
+		}
 	}
 	if !anyCounts {
 		o.counted = volume{}
 	}
-	if mark := o.purge; mark != nil && first > mark.GetOriginNumber() {
-		o.purge, mark.gone = nil, true
-		ml.addToCommit(g, ib, mark)
-	}
-	if o.others == nil && len(o.senders) == 0 {
+	o.findResume()
+	ml.trimMarks(g, ib)
+	if o.others == nil && o.feeds == nil && len(o.senders) == 0 {
 		ib.overflow = nil
 	}
-}
-
-// purgeOverflow removes the messages of the overflow up to a number. They may be too many for one commit, so the
-// purge stores a mark, and their pages are deleted instead of being run.
-func (ml *mail) purgeOverflow(g *grain, ib *inbox, upTo uint64) {
-	o, at := ib.overflow, g.address()
-	if i := slices.IndexFunc(ib.changed, func(msg *message) bool { return msg.number == record.PurgedMessages }); i >= 0 {
-		o.purge = ib.changed[i] // a commit must not both delete and write the mark
-		o.purge.gone = false
-	} else if o.purge == nil {
-		o.purge = &message{number: record.PurgedMessages}
-	}
-	record.MarkPurgedMessages(&o.purge.MessageRecord, at.kind, at.key, upTo)
-	o.counted = volume{}
-	ml.addToCommit(g, ib, o.purge)
-	ml.noteBacklog(g, ib)
-}
-
-func (o *overflow) hasPurged(msg *message) bool {
-	return o != nil && o.purge != nil && msg.number <= o.purge.GetOriginNumber()
 }

@@ -55,6 +55,40 @@ type waitingTasks struct {
 	movedAt int64 // when one of them last ended, by the shard's clock
 	// stalled stays set until they are below their limit, because they may end one by one, and each need a further turn.
 	stalled bool
+
+	byMethod map[string]volume // nil until the grain has many tasks
+	surplus  map[string]int    // the surplus tasks in memory, by method; they are no part of the volume
+}
+
+// count is like inbox.count.
+func (t *waitingTasks) count(msg *message, n int) {
+	if msg.isSurplus() {
+		t.countSurplus(msg.GetMethod(), n)
+		return
+	}
+	t.add(msg.volume(), n)
+	t.stalled = t.stalled && t.reachesMailLimit()
+	if t.n == 0 {
+		t.byMethod = nil
+	} else if t.byMethod != nil {
+		t.countMethod(msg, n)
+	}
+}
+
+func (t *waitingTasks) countMethod(msg *message, n int) {
+	total := t.byMethod[msg.GetMethod()]
+	total.add(msg.volume(), n)
+	t.byMethod[msg.GetMethod()] = total
+}
+
+func (t *waitingTasks) countSurplus(method string, n int) {
+	if t.surplus == nil {
+		t.surplus = make(map[string]int)
+	}
+	t.surplus[method] += n
+	if t.surplus[method] == 0 {
+		delete(t.surplus, method)
+	}
 }
 
 // hasManyTasks reports whether the turn of a message must wait before it starts another task.
@@ -62,7 +96,7 @@ func (ml *mail) hasManyTasks(g *grain, ib *inbox) bool {
 	return ib.tasks.reachesMailLimit() && !ml.tasksHaveStalled(g, ib)
 }
 
-// tasksHaveStalled reports whether the limit on a grain's tasks is lifted. They cannot wait on disk, so that needs memory.
+// tasksHaveStalled reports whether the limit on a grain's tasks is lifted. Not all can wait on disk, so that needs memory.
 func (ml *mail) tasksHaveStalled(g *grain, ib *inbox) bool {
 	tasks := &ib.tasks
 	tasks.stalled = tasks.reachesMailLimit() && (tasks.stalled || ml.stallSince(g, ib, tasks.movedAt) <= ml.shard.now())

@@ -152,12 +152,12 @@ func (s *shard) describeRoomWaits() (all []string) {
 	for _, g := range s.awaitingRoom() {
 		for _, w := range g.inbox().waits.all {
 			var cause string
-			switch w.to {
-			case inTransit:
+			switch {
+			case w.to == inTransit:
 				cause = "too many messages are in transit"
-			case refusals:
+			case w.to == refusals:
 				cause = "too many of its messages have been refused"
-			case g.storedAddress():
+			case w.to == g.storedAddress(), isTaskRoom(w.to):
 				cause = "it has too many tasks"
 			default:
 				cause = name(w.to) + " has no room"

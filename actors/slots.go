@@ -16,7 +16,7 @@ import (
 //	slow handlers of messages   slots, and one room    the message waits in the store; see waits_slots.go
 //	slow handlers of calls      two rooms or more      the call gets OVERLOADED
 //	effects of transactions     one room               the transaction gets OVERLOADED, or LIMIT if it can never fit
-//	messages in transit         half a room per shard  the turn of a message waits, and a call gets OVERLOADED
+//	messages in transit         one room               the turn of a message waits, and a call gets OVERLOADED
 //
 // A room is half of the budget. Idle grains and cached entries make way for what the work uses.
 
@@ -42,6 +42,8 @@ type workMemory struct {
 	room         int64
 	outbox       transitLimit
 	calls, holds atomic.Int64
+	// transitIsFull is set while the messages in transit take a room. One shard may use half of it until then.
+	transitIsFull atomic.Bool
 }
 
 // transitLimit limits the messages in a shard's outbox, and those in the node's local queues.
@@ -76,6 +78,12 @@ func slowMethods(k Kind) (names []string) {
 		}
 	}
 	return names
+}
+
+// measureWork makes the budget and the shards follow the work in progress. It runs in each sweep.
+func (r *Runtime) measureWork() {
+	r.budget.SetWorking(r.workBytes())
+	r.work.transitIsFull.Store(r.transitMemory() >= r.work.room)
 }
 
 // workBytes returns the memory of all work in progress.

@@ -42,6 +42,31 @@ func (msg *message) isEntry() bool {
 	return msg.GetMethod() == fanout.MethodEntry && msg.GetRefusal() == nil
 }
 
+// isForSubscriber reports whether a message of a subscription waits in the subscriber's inbox. Those messages overflow
+// together and in order, so that a cancellation finds all earlier entries in memory.
+func (msg *message) isForSubscriber() bool {
+	switch msg.GetMethod() {
+	case fanout.MethodEntry, fanout.MethodCheckpoint, fanout.MethodRefused, fanout.MethodCancel:
+		return msg.GetRefusal() == nil
+	default:
+		return false
+	}
+}
+
+// hasManyEntries reports whether the messages of subscriptions are a backlog that needs much memory.
+func (ib *inbox) hasManyEntries() bool { return ib.fed >= mailLimit || ib.fedBytes >= mailBytes }
+
+// isFullOfEntries is like isFull for the messages of subscriptions.
+func (ml *mail) isFullOfEntries(ib *inbox) bool {
+	return ml.fullnessOf(ib.fed, ib.fedBytes, ib.hasManyEntries()) >= 1
+}
+
+// entriesExhaustMemory reports whether the entries on disk must stay there, even if none in memory can run. They need not
+// if a marker waits for its cancellation, which may be among them.
+func (ml *mail) entriesExhaustMemory(ib *inbox) bool {
+	return ib.hasManyEntries() && ib.markers == 0 && ml.exhaustsMemory(ib)
+}
+
 // endsSubscription reports whether the marker of a refused entry is waiting for the message to be
 // processed.
 func (msg *message) endsSubscription() bool {
@@ -130,8 +155,8 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 			switch {
 			case grains[i] != nil:
 				ib := grains[i].ownInbox()
-				s.mail.keep(grains[i], ib, msg)
-				if n == 0 && msg.isEntry() && sb.isBehind(ib, msg) {
+				inMemory := s.mail.keepArrival(grains[i], ib, msg)
+				if n == 0 && msg.isEntry() && (!inMemory || sb.isBehind(ib, msg)) {
 					sb.addAck(msg).Seq = fanout.Pause
 				}
 			case owned:
@@ -269,6 +294,7 @@ func (sb *subscriptions) refused(g *grain, msg *message, why *failure.Error) {
 	h := msg.header()
 	h.Request = nil
 	msg.Method = fanout.MethodRefused
+	g.inbox().markers++
 	msg.Request = fanout.Encode(h)
 	msg.Failures = 0
 	s.mail.markChanged(g, msg)

@@ -2,6 +2,7 @@ package grains_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -393,6 +394,34 @@ func TestLoopWaitsForItsUnhandledRefusals(t *testing.T) {
 		bubble.Pass(5 * time.Second)
 		if n := p.show(source).Sent; n < 10_000 || n > 11_000 {
 			t.Errorf("the source has sent %d items", n)
+		}
+	})
+}
+
+// TestOutboxesShareTheBudget pauses a node whose shards could each fill half of its room with messages in transit.
+func TestOutboxesShareTheBudget(t *testing.T) {
+	t.Parallel()
+	bubble.Subtest(t, "16 shards", func(t *testing.T) {
+		const budget, padding = 32 << 20, 200 << 10
+		p := newPress(t, actors.Config{Store: faultstore.Durable(16), MemoryBudget: budget})
+		p.rig().pause()
+		accepted := 0
+		for _, key := range readerKeys(500) {
+			err := p.tryAt(key, func(_ *paper, t *grains.Turn) error {
+				if keyspace.Shard(key, 16) != keyspace.Shard("far", 16) {
+					receiveSlowly.Send(t, "far", strings.Repeat("x", padding))
+				}
+				return nil
+			})
+			if err == nil {
+				accepted += padding
+			} else if !errors.Is(err, failure.Overloaded) {
+				t.Fatal(err)
+			}
+			bubble.Pass(20 * time.Millisecond)
+		}
+		if accepted < budget/2 || accepted > budget {
+			t.Errorf("the node has accepted %d bytes, with a budget of %d", accepted, budget)
 		}
 	})
 }

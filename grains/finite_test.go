@@ -140,6 +140,8 @@ func newBushes(t *testing.T, cfg actors.Config) *bushes {
 			switch by {
 			case "tasks":
 				askLimit.Start(t, 0)
+			case "reminders":
+				passLimit.Send(t, t.Key(), 0, grains.After(time.Millisecond))
 			case "slow handlers":
 				askSlowly.Send(t, t.Key(), 0)
 			default:
@@ -267,9 +269,13 @@ func TestListOfALargeInboxIsShort(t *testing.T) {
 
 func TestCrowdPassesALimitWithFewTries(t *testing.T) {
 	t.Parallel()
-	for _, by := range []string{"messages", "tasks", "slow handlers"} {
+	for _, by := range []string{"messages", "tasks", "slow handlers", "reminders"} {
 		bubble.Subtest(t, by, func(t *testing.T) {
 			const crowd = 150
+			key := func(i int) string { return fmt.Sprint("waiter", i) }
+			if by == "reminders" {
+				key = func(int) string { return "limit" }
+			}
 			store := durableStore()
 			var written atomic.Int64
 			store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
@@ -279,7 +285,7 @@ func TestCrowdPassesALimitWithFewTries(t *testing.T) {
 			})
 			n := newBushes(t, actors.Config{Store: store})
 			for i := range crowd {
-				if _, err := joinCrowd.Call(t.Context(), n, fmt.Sprint("waiter", i), by); err != nil {
+				if _, err := joinCrowd.Call(t.Context(), n, key(i), by); err != nil {
 					t.Fatal(err)
 				}
 			}

@@ -2,6 +2,7 @@ package grains_test
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -34,14 +35,16 @@ func TestInboxFullOfFailingSendersServesAHealthyOne(t *testing.T) {
 	})
 }
 
-func TestTasksThatOutgrowTheirGrainFailClearly(t *testing.T) {
+func TestNamedTasksThatOutgrowTheirGrainFailClearly(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, func(*testing.T) *faultstore.Store { return slowStore() }, func(t *testing.T, store *faultstore.Store) {
 		p, key := new(pipelines), keyIn(0, "crawler")
 		page := flow{Next: strings.Repeat("x", 500<<10)}
-		branch := func(_ *stage, t *grains.Turn, _ flow) (int, error) {
-			fetchFlow.Start(t, page)
-			fetchFlow.Start(t, page)
+		branch := func(s *stage, t *grains.Turn, _ flow) (int, error) {
+			for range 2 {
+				s.Sent++
+				fetchFlow.Start(t, page, grains.Named(strconv.Itoa(s.Sent)))
+			}
 			return 0, nil
 		}
 		p.rig = newShardedRig(t, actors.Config{Store: store, Logger: p.log.logger()}, grains.New("Stage",
@@ -53,7 +56,7 @@ func TestTasksThatOutgrowTheirGrainFailClearly(t *testing.T) {
 				})))
 		p.start(key, flow{})
 		bubble.Pass(20 * time.Second)
-		if why := p.messages("Stage", key)[0].Why; !strings.Contains(why, "divide the tasks among several grains") {
+		if why := p.messages("Stage", key)[0].Why; !strings.Contains(why, "start them without names") {
 			t.Errorf("the first result waits because of %q", why)
 		}
 	})

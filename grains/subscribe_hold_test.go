@@ -59,6 +59,63 @@ func TestStuckSubscriberHoldsPublishers(t *testing.T) {
 	})
 }
 
+// TestEntriesOfManyPublishersWaitOnDisk has a subscriber whose first entries alone exceed the node's memory.
+func TestEntriesOfManyPublishersWaitOnDisk(t *testing.T) {
+	t.Parallel()
+	const publishers, padding, budget = 300, 20 << 10, 2 << 20
+	for _, end := range []string{"repair", "refusal", "purge"} {
+		bubble.Subtest(t, end, func(t *testing.T) {
+			p := newPress(t, actors.Config{MemoryBudget: budget})
+			publish := func() {
+				for _, publisher := range readerKeys(publishers) {
+					err := p.tryAt(publisher, func(_ *paper, t *grains.Turn) error {
+						issues.Subscribe(t, receive, "r")
+						appendIssue(t, padding)
+						return nil
+					})
+					if err != nil {
+						t.Fatal(err)
+					}
+					bubble.Pass(time.Millisecond)
+				}
+			}
+			p.trouble("r", 0, errBroken)
+			publish()
+			publish()
+			for _, restarts := range []bool{false, true} {
+				if restarts {
+					p.restart()
+				}
+				bubble.Pass(30 * time.Second)
+				all, _ := p.rt.Backlogs(1)
+				if len(all) != 1 || all[0].Uncounted < publishers-budget/padding {
+					t.Fatalf("the backlogs are %+v", all)
+				}
+			}
+			if _, err := takeNote.Call(t.Context(), p, "r", struct{}{}); err != nil {
+				t.Fatal(err)
+			}
+			want := 0
+			switch p.troubles.Clear(); end {
+			case "repair":
+				want = 2 * publishers
+			case "refusal":
+				p.trouble("r", 0, errNotInterested.Refuse(""))
+			case "purge":
+				if _, err := purgeReader.Call(t.Context(), p, "r", struct{}{}); err != nil {
+					t.Fatal(err)
+				}
+				want = publishers // the second entries were still in their feeds
+			}
+			bubble.Pass(10 * time.Minute)
+			got := p.reader("r").Got
+			if left := p.stored('m'); left != 0 || len(got) > want || (end != "purge" && len(got) < want) || (end == "purge" && slices.Contains(got, 1)) {
+				t.Errorf("the subscriber got %d entries, want %d; %d messages are left", len(got), want, left)
+			}
+		})
+	}
+}
+
 // TestHeldSubscriptionContinues holds a subscription after each possible number of entries. Its next
 // entry comes only after the subscriber has recovered.
 func TestHeldSubscriptionContinues(t *testing.T) {

@@ -49,6 +49,7 @@ var (
 	receive       = grains.Write[grains.Entry[string], struct{}]("Reader", "Receive")
 	receiveSlowly = grains.Write[string, int]("Reader", "ReceiveSlowly")
 	takeNote      = grains.Write[struct{}, struct{}]("Reader", "Note")
+	purgeReader   = grains.Write[struct{}, struct{}]("Reader", "Purge")
 	showReader    = grains.Read[struct{}, reader]("Reader", "Show")
 )
 
@@ -129,6 +130,10 @@ func (p *press) kinds() []*grains.Kind {
 					p.t.Errorf("Seq is %d in a turn without an entry", t.Seq())
 				}
 				return struct{}{}, p.failure()
+			}),
+			grains.OnWrite(purgeReader, func(_ *reader, t *grains.Turn, _ struct{}) (struct{}, error) {
+				t.Purge()
+				return struct{}{}, nil
 			}),
 			grains.OnRead(showReader, func(s *reader, _ *grains.View, _ struct{}) (reader, error) { return *s, nil })),
 	}, p.more...)

@@ -36,7 +36,7 @@ type crowd struct {
 	first int64
 	// passes counts the calls that have succeeded since a time.
 	passes, since int64
-	longest       int64   // the longest delay that the limit has named, but at least minPeriod
+	longest       int64   // the longest time that a waiter may need
 	turn          float64 // in [0, 1); it places the next waiter
 }
 
@@ -75,13 +75,23 @@ func (cs *Crowds) Passed(limit kind.Limit) {
 
 // Delay returns how long a waiter must wait that a limit has asked to return after the given delay. The result is no shorter.
 func (cs *Crowds) Delay(limit kind.Limit, now int64, asked time.Duration) time.Duration {
+	return cs.delay(limit, now, asked, max(asked.Milliseconds(), minPeriod))
+}
+
+// DelayBriefly is like Delay for waiters that may each wait for something else. A few of them return in every second.
+func (cs *Crowds) DelayBriefly(limit kind.Limit, now int64, asked time.Duration) time.Duration {
+	return cs.delay(limit, now, asked, minPeriod/2)
+}
+
+// delay assumes that each waiter needs at most the given milliseconds.
+func (cs *Crowds) delay(limit kind.Limit, now int64, asked time.Duration, each int64) time.Duration {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	c, due := cs.crowdAt(limit, now), now+asked.Milliseconds()
 	if len(c.returns) > 0 && c.returns[0] <= now { // this is probably that waiter
 		heap.Pop(&c.returns)
 	}
-	c.longest = max(c.longest, asked.Milliseconds(), minPeriod)
+	c.longest = max(c.longest, each)
 	extra := int64(0)
 	if c.first <= now || due < c.first-asked.Milliseconds() {
 		c.first = due

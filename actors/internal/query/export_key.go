@@ -12,7 +12,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/kind/fanout"
 	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -170,7 +169,8 @@ func (p *exporter) readMessages(ctx context.Context, shard uint32, r *quernv1.Ke
 	}
 	prefix := record.AppendMailPrefix(nil, p.name, r.GetKey())
 	var malformed error
-	purged, size := uint64(0), 0
+	var marks record.InboxMarks
+	size := 0
 	exceedsBudget := func() bool {
 		return p.s.MemoryBudget > 0 && int64(messageCopies*size+messageOverhead*len(r.GetMessages())) > p.s.MemoryBudget
 	}
@@ -178,10 +178,16 @@ func (p *exporter) readMessages(ctx context.Context, shard uint32, r *quernv1.Ke
 		message := new(storev1.MessageRecord)
 		malformed = record.DecodeMessage(bytes.Clone(value), message)
 		switch number := binary.BigEndian.Uint64(key[len(key)-8:]); {
-		case number == record.PurgedMessages:
-			purged = message.GetOriginNumber()
-		case number <= purged && !fanout.IsMethod(message.GetMethod()):
+		case number < record.MarkCount:
+			marks[number] = message.GetOriginNumber()
+		case marks.Removes(message, number):
 		case message.GetMethod() != kind.MethodExpire: // an import sets this reminder again
+			if marks.Outlives(message, number) {
+				message.Task.AfterExpiry = true
+			}
+			if record.IsSurplusTask(message) {
+				record.AdmitSurplusTask(message)
+			}
 			record.EndCopiedTask(message)
 			r.Messages = append(r.Messages, message)
 			size += len(value)

@@ -17,19 +17,6 @@ const KeepsFailing = 3
 // has a long delay after a crash, gets that number at once.
 const ManyFailures = 10
 
-// PurgedMessages is the number, in an inbox, of the mark of a purge whose messages are still being deleted. The mark
-// precedes all messages. Its OriginNumber is the highest number that the purge has removed.
-const PurgedMessages = 0
-
-// MarkPurgedMessages makes m such a mark. It has the form of a reminder that is never due, and whose request no reader examines.
-func MarkPurgedMessages(m *storev1.MessageRecord, of, key string, upTo uint64) {
-	m.Kind, m.Key = of, key
-	m.FromKind, m.FromKey = of, key
-	m.Method, m.Request = kind.MethodExpire, []byte("{}")
-	m.DueAtMs, m.NextAtMs = kind.MaxDue, kind.MaxDue
-	m.OriginNumber = max(m.GetOriginNumber(), upTo)
-}
-
 // MessageID returns the ID under which operators see a message.
 func MessageID(m *storev1.MessageRecord) string {
 	return strconv.FormatUint(uint64(m.GetOriginShard()), 10) + "-" + strconv.FormatUint(m.GetOriginNumber(), 36)

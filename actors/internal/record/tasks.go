@@ -111,6 +111,15 @@ func MayHaveRun(m *storev1.MessageRecord, why string) *failure.Error {
 	return failure.New(failure.OutcomeUnknown, "the task %s runs at most once, and may have had its effect: %s", Handler(m), why)
 }
 
+// IsSurplusTask reports whether a message is a task that waits for room in its inbox. Any other task has a due time.
+func IsSurplusTask(m *storev1.MessageRecord) bool { return m.GetTask() != nil && m.GetDueAtMs() == 0 }
+
+// AdmitSurplusTask turns a surplus task into an ordinary one.
+func AdmitSurplusTask(m *storev1.MessageRecord) {
+	m.DueAtMs = max(m.GetSentAtMs(), 1)
+	m.NextAtMs = m.GetDueAtMs()
+}
+
 // EndCopiedTask ends the task in a copy of a message, if the copy must not run it. The original may still do so.
 func EndCopiedTask(m *storev1.MessageRecord) {
 	task := m.GetTask()
