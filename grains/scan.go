@@ -42,7 +42,7 @@ func (tb Table[K, V]) ScanFrom(t *TaskTurn, first K) iter.Seq2[Row[K, V], error]
 
 func (tb Table[K, V]) scan(t *TaskTurn, from []byte) iter.Seq2[Row[K, V], error] {
 	return yielding(func(emit func(Row[K, V]) error) error {
-		return t.scan(tb.of, from, func(key []byte, e erasedEntry) error {
+		return t.scan(tb.of, from, 0, func(key []byte, e erasedEntry) error {
 			row := Row[K, V]{Value: load[V](tb.of.values.coder, e.Value)}
 			if err := tb.of.keys.decode(key, unsafe.Pointer(&row.Key)); err != nil {
 				return tb.of.errUnreadable(string(t.of), t.Key(), key, err)
@@ -53,30 +53,37 @@ func (tb Table[K, V]) scan(t *TaskTurn, from []byte) iter.Seq2[Row[K, V], error]
 }
 
 // Scan is like [Feed.After] for a task of the feed's grain, and works like [Table.Scan]. It leaves out the entries that are
-// appended after the loop has begun. If an entry is removed before the loop has reached it, the loop ends with CURSOR_TRIMMED.
+// appended after the loop has begun.
+//
+// As with [Feed.Follow], 0 begins at the oldest entry that remains, and no other entry is skipped: the loop ends with
+// CURSOR_TRIMMED if its next entry has been removed, and with CURSOR_AHEAD if the feed has not reached the given number.
 func (f Feed[V]) Scan(t *TaskTurn, after uint64) iter.Seq2[Entry[V], error] {
 	from := kind.KeyEnd
 	if after < math.MaxUint64 {
 		from = kind.AppendKeyUint(nil, after+1)
 	}
 	return yielding(func(emit func(Entry[V]) error) error {
-		return t.scan(f.of, from, func(_ []byte, e erasedEntry) error { return emit(loadEntry[V](f.of, e)) })
+		return t.scan(f.of, from, after, func(_ []byte, e erasedEntry) error { return emit(loadEntry[V](f.of, e)) })
 	})
 }
 
-// scan calls visit for the entries of a collection, beginning at a key, until visit returns an error.
-func (t *TaskTurn) scan(c *collection, from []byte, visit func(key []byte, e erasedEntry) error) error {
+// scan calls visit for the entries of a collection, beginning at a key, until visit returns an error. In a feed, after
+// is the sequence number that precedes the key.
+func (t *TaskTurn) scan(c *collection, from []byte, after uint64, visit func(key []byte, e erasedEntry) error) error {
 	if c == nil || !slices.Contains(t.machine.collections, c) {
 		return failure.New(failure.InvalidField, "%s does not keep the collection %v; a task can scan only those of its own grain", t.of, c)
 	}
 	// In a feed, seen is the sequence number of the latest entry that was visited, and end that of the last one to visit.
-	isFeed, seen, end := c.KeyType == "", uint64(0), uint64(math.MaxUint64)
+	isFeed, seen, end := c.KeyType == "", after, uint64(math.MaxUint64)
 	for {
 		records, last, more, err := t.readPage(c, from)
 		if err != nil {
 			return err
 		}
-		if seen != 0 && (len(records) == 0 || seqOf(records[0].Key) != seen+1) {
+		switch {
+		case seen > last:
+			return failure.New(failure.CursorAhead, "cannot scan %s of %.200q after entry %d: the feed has only reached entry %d", c, t.Key(), seen, last)
+		case seen != 0 && seen < last && (len(records) == 0 || seqOf(records[0].Key) != seen+1):
 			return failure.New(failure.CursorTrimmed, "cannot scan %s of %.200q after entry %d: the next entry has been removed", c, t.Key(), seen)
 		}
 		end = min(end, last)

@@ -3,6 +3,7 @@ package grains_test
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -99,6 +100,40 @@ func TestTaskScansAFeed(t *testing.T) {
 		}
 		if !errors.Is(last, failure.CursorTrimmed) {
 			t.Errorf("a loop that has missed entries ended with %v", last)
+		}
+	})
+}
+
+func TestScanReportsAGapAtItsStart(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newArchive, func(t *testing.T, a *archive) {
+		for _, row := range []struct {
+			keep    int
+			after   uint64
+			entries int
+			err     error
+		}{
+			{10, 0, 10, nil},
+			{10, archived - 10, 10, nil},
+			{10, archived - 11, 0, failure.CursorTrimmed},
+			{10, archived + 1, 0, failure.CursorAhead},
+			{10, math.MaxUint64, 0, failure.CursorAhead},
+			{0, 0, 0, nil},
+			{0, archived - 1, 0, failure.CursorTrimmed},
+			{0, archived, 0, nil},
+		} {
+			a.do(func(t *grains.Turn) { archiveLog.Trim(t, row.keep) })
+			var entries int
+			var last error
+			for _, err := range archiveLog.Scan(a.attempt, row.after) {
+				last = err
+				if err == nil {
+					entries++
+				}
+			}
+			if entries != row.entries || !errors.Is(last, row.err) {
+				t.Errorf("with %d entries left, the loop after %d got %d entries and %v, want %d and %v", row.keep, row.after, entries, last, row.entries, row.err)
+			}
 		}
 	})
 }
