@@ -151,7 +151,7 @@ linters:
       - path: ^internal/test/sim/
         linters: [sloglint]
       # The manual quotes this code, which is written like a user's program, not like the engine.
-      - path: ^examples/(chat|fleet|ingest|labels|limiter|login|patterns|reports|shop|tenants)/
+      - path: ^examples/(agent|chat|fleet|ingest|labels|limiter|login|patterns|reports|shop|tenants)/
         linters: [forbidigo, nilerr, sloglint, unparam]
       # The login's cookies are Secure except on localhost, and the browser of its tests closes each body itself.
       - path: ^examples/login/

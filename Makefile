@@ -237,7 +237,7 @@ docs: ## Update the generated tables in the manual, the alerts and deploy/kubern
 
 .PHONY: pictures
 pictures: consul chromium ## Take the manual's screenshots of the console and the examples
-	go test -tags=long -count=1 -p=1 ./internal/test/console ./examples/fleet ./examples/shop -pictures=$(ROOT)/docs
+	go test -tags=long -count=1 -p=1 ./internal/test/console ./examples/agent ./examples/fleet ./examples/shop -pictures=$(ROOT)/docs
 
 .PHONY: fmt
 fmt: buf linter ## Format the Go code and the protobuf files

@@ -1,53 +1,62 @@
 package main
 
 import (
-	"encoding/json"
+	"cmp"
+	"context"
 	"fmt"
-	"math/rand/v2"
-	"net/http"
+	"iter"
+	"regexp"
 	"strings"
 	"time"
 )
 
-// standIn stands in for a model's service. It sends one word of a canned answer per interval. Like
-// a real model, it may give a different answer when it is asked again.
-func standIn(interval time.Duration) http.HandlerFunc {
-	openings := []string{"Good question.", "Let me think.", "Well now.", "I am glad that you asked."}
-	return func(w http.ResponseWriter, r *http.Request) {
-		var in completionRequest
-		if err := json.NewDecoder(r.Body).Decode(&in); err != nil || len(in.Messages) == 0 {
-			http.Error(w, "the request must be a JSON object with at least one message", http.StatusBadRequest)
-			return
-		}
-		answer := fmt.Sprintf("%s You wrote %.60q, but I only stand in for a language model, so I cannot help with that. "+
-			"While I am writing, you can type /stop to cancel my answer. You can also kill this program and start it again. "+
-			"Your question will not be lost, and a new answer will replace this one.",
-			openings[rand.N(len(openings))], in.Messages[len(in.Messages)-1].Content)
-		switch last := in.Messages[len(in.Messages)-1].Content; {
-		case last == timeIsUp:
-			answer = "Here is your reminder."
-		case strings.Contains(strings.ToLower(last), "remind"):
-			answer = "I will remind you, even if you kill this program and start it again. [wait 20s]"
-		}
-		ticker := time.NewTicker(interval)
-		defer ticker.Stop()
-		w.Header().Set("Content-Type", "text/event-stream")
-		for word := range strings.SplitAfterSeq(answer, " ") {
-			select {
-			case <-ticker.C:
-				sendToken(w, word)
-			case <-r.Context().Done():
+const story = `The miller's daughter counted every sack that came through the door, and cut a notch into the beam for each one.
+
+One night a storm stopped the wheel, blew out the lamp, and sent everyone to bed in the middle of the work. In the morning, the farmers stood in the yard and argued about whose grain had been ground, and who had paid.
+
+She said nothing. She ran her thumb along the beam, found the last notch, and lifted the next sack.`
+
+var address = regexp.MustCompile(`[\w.+-]+@[\w-]+(\.[\w-]+)+`)
+
+// standIn is a Model that needs no key. It knows a few replies, and each word is a token.
+func standIn(ctx context.Context, prompt []Message) iter.Seq2[Piece, error] {
+	text, mail := script(prompt[len(prompt)-1])
+	return func(yield func(Piece, error) bool) {
+		for word := range strings.SplitAfterSeq(text, " ") {
+			if !yield(Piece{Text: word, Tokens: 1}, pause(ctx, 80*time.Millisecond)) {
 				return
 			}
 		}
-		fmt.Fprint(w, "data: [DONE]\n\n")
+		if mail != nil {
+			yield(Piece{Mail: mail, Tokens: len(strings.Fields(mail.Body))}, nil)
+		}
 	}
 }
 
-// sendToken sends one event. It ignores write errors, because a failed write also ends the
-// request's context.
-func sendToken(w http.ResponseWriter, token string) {
-	data, _ := json.Marshal(completionChunk{Choices: []choice{{Message{"assistant", token}}}}) // strings can always be encoded
-	fmt.Fprintf(w, "data: %s\n\n", data)
-	_ = http.NewResponseController(w).Flush()
+func script(last Message) (string, *Mail) {
+	switch words := strings.ToLower(last.Text); {
+	case last.Role == "tool":
+		return "That is settled, then. What else can I do for you?", nil
+	case strings.Contains(words, "mail"):
+		to := cmp.Or(address.FindString(last.Text), "team@example.com")
+		return "Here is a draft. I will send it only if you approve.",
+			&Mail{to, "Friday's meeting", "Hello,\n\nCould we move Friday's meeting to ten o'clock? The room is taken at nine."}
+	case strings.Contains(words, "story"):
+		return story, nil
+	default:
+		return fmt.Sprintf("You wrote “%s”. I only stand in for a language model, but I can tell a story, or write an email. "+
+			"While I am writing, reload the page, press Stop, or kill the program and start it again.", last.Text), nil
+	}
+}
+
+// pretendToSend is a Mailer that takes a second, and sends nothing.
+func pretendToSend(ctx context.Context, _ Mail) error { return pause(ctx, time.Second) }
+
+func pause(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }

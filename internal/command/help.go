@@ -17,7 +17,7 @@ import (
 
 // topics lists the topics of the manual in reading order.
 var topics = []string{
-	"start", "shop", "patterns", "actors", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
+	"start", "shop", "patterns", "actors", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "agents", "queries", "live",
 	"invariants", "recipes", "rate-limits", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
 	"concepts", "generate", "declarations", "counters", "callers", "mistakes", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"troubleshooting", "console", "proxies", "kubernetes", "replication", "postgres", "servers", "memory", "backup", "moving", "overload", "crashes", "clocks",
