@@ -96,7 +96,8 @@ func TestEntriesOfManyPublishersWaitOnDisk(t *testing.T) {
 				t.Fatal(err)
 			}
 			want := 0
-			switch p.troubles.Clear(); end {
+			p.troubles.Clear()
+			switch end {
 			case "repair":
 				want = 2 * publishers
 			case "refusal":

@@ -89,7 +89,8 @@ func newCrawlers(t *testing.T, cfg actors.Config) *crawlers {
 		grains.OnWrite(orderCrawler, (*crawler).order),
 		grains.OnTask(fetchPage, func(t *grains.TaskTurn, _ webPage) (int, error) {
 			n.fetches.Add(1)
-			for letPass(time.Second); n.fetches.Load() < n.together.Load() && t.Err() == nil; {
+			letPass(time.Second)
+			for n.fetches.Load() < n.together.Load() && t.Err() == nil {
 				letPass(time.Second)
 			}
 			return 0, t.Err()
