@@ -5,7 +5,7 @@
 // merges the pages of the shards. An [Inspector] validates each request, and first makes sure that the records
 // include every write that has been acknowledged.
 //
-// The runtime embeds the Inspector, so the Inspector's methods are also those of the runtime.
+// The runtime embeds the Inspector, and so has all its methods.
 //
 // The type check also finds the shapes (descriptions of a kind's types) that the store lacks, and leaves them in
 // [Unrecorded]. A node can write only to its own shards, so a [ShapeWriter] adds them to the node's first commit,

@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
-// This file has the reads of the stages after which no live record holds the data of a purged grain.
+// This file has the reads with which a compaction makes sure that no live record holds the data of a purged grain.
 
 // deletionPoll is the interval at which AwaitSweeps looks at the store again.
 const deletionPoll = 100 * time.Millisecond

@@ -238,7 +238,7 @@ func (ins *Inspector) runExport(ctx context.Context, e *export) error {
 		if errors.Is(err, context.Canceled) { // by the caller, who reports that itself, or by the node or the store
 			return host.ErrStopping
 		}
-		if err != error(errUnsent) || time.Since(began) > momentTimeout || !wake.After(pauses.Next(), ctx.Done()) { //nolint:errorlint // other errors have its reason
+		if err != error(errUnsent) || time.Since(began) > momentTimeout || !wake.After(pauses.Next(), ctx.Done()) { //nolint:errorlint // other errors have the same reason
 			return scanError(context.WithoutCancel(ctx), err)
 		}
 	}

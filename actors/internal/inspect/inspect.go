@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// Node is what an Inspector needs of the running shards. Its methods may be called concurrently.
+// Node gives an Inspector access to the running shards. Its methods may be called concurrently.
 type Node interface {
 	// Stopping reports whether the node is stopping.
 	Stopping() bool
@@ -49,7 +49,7 @@ type Config struct {
 	Now func() time.Time
 	// Retention is how long the result of an idempotency key is kept.
 	Retention time.Duration
-	// MemoryBudget is that of the node; see [query.Scanner].
+	// MemoryBudget is the node's memory budget in bytes; see [query.Scanner].
 	MemoryBudget int64
 	// DecodeTimeout is how long a list waits for a program's code to decode one state.
 	DecodeTimeout time.Duration

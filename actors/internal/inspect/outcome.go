@@ -14,7 +14,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Outcome reports what has become of the call with an idempotency key. Like a list, it reads the store, and
+// Outcome reports the status of the call with an idempotency key. Like a list, it reads the store, and
 // sees every result that has been acknowledged.
 func (ins *Inspector) Outcome(ctx context.Context, of, key, id string) (*quernv1.CallOutcome, error) {
 	if err := cmp.Or(keyspace.Check(key), record.CheckIdempotencyKey(id)); err != nil {

@@ -21,7 +21,7 @@ const repeatsTimeout = 5 * time.Second
 // Repeats says whether the store may have such marks. No mark is added while a node has the store open.
 type Repeats struct{ over atomic.Bool }
 
-// Possible reports whether the store has not been seen without marks yet. Any goroutine may call it.
+// Possible reports true until a search has found that the store has no marks. Any goroutine may call it.
 func (r *Repeats) Possible() bool { return !r.over.Load() }
 
 // findRepeat returns the key of a mark of a grain whose key has a prefix, or nil if there is none. An empty

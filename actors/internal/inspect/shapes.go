@@ -17,7 +17,7 @@ type ShapeWriter struct {
 // Init prepares the writer.
 func (w *ShapeWriter) Init(from *Unrecorded) { w.from = from }
 
-// Take reports whether the shard has the records, after taking them if no other shard has. A shard that begins to
+// Take takes the records unless another shard has them, and reports whether this shard does. A shard that begins to
 // serve should then commit, so that a program is recorded even if it never writes.
 func (w *ShapeWriter) Take() bool {
 	if w.records == nil {
@@ -40,7 +40,7 @@ func (w *ShapeWriter) Encode(f *commit.Buffer) {
 // Committed notes that the commit is durable.
 func (w *ShapeWriter) Committed() { w.records = nil }
 
-// Rollback leaves the records to the next commit of any shard. It also suits the end of an activation, because
+// Rollback leaves the records to the next commit of any shard. It may also be called when an activation ends, because
 // storing the records twice does no harm.
 func (w *ShapeWriter) Rollback() {
 	if w.records != nil {

@@ -63,7 +63,7 @@ type recordedTypes struct {
 	malformed error
 }
 
-// readTypes reads the recorded types. With an error, it returns those of the shards that could be read.
+// readTypes reads the recorded types. If some shards cannot be read, it returns an error and the types of the others.
 func (ins *Inspector) readTypes(ctx context.Context) (recordedTypes, error) {
 	var mu sync.Mutex
 	found := make(map[string]storage.Record) // two nodes may use the same key in different shards

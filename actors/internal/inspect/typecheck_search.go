@@ -230,7 +230,7 @@ func (c *typeCheck) fillSamples(ctx context.Context, name string, samples []*val
 	}
 }
 
-// reread describes the first value that a kind cannot read. The text lacks its subject.
+// reread returns an error for the first value that a kind cannot read. The caller puts a subject before its text.
 func (s *valueSample) reread(ctx context.Context, declared kind.Declarer, dropped []string) error {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()

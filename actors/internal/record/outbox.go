@@ -14,20 +14,20 @@ import (
 )
 
 // A record of TableOutbox is a parcel: messages of one commit, to any shards. Its key has the number of the message that was
-// first when the parcel was made. Its value is a Snappy block, because the messages of a commit resemble each other. That
-// block has for each message:
+// first when the parcel was made. Its value is a Snappy block, because the messages of a commit resemble each other. For
+// each message, the block contains:
 //
 //	uvarint  the shard to which it goes
 //	varint   its number, minus the number in the key
 //	uint32   its length, big-endian
 //	bytes    the MessageRecord
 //
-// A record of TableTaken has the highest numbers that a shard has accepted from a block of TakenBlock shards. Its value has
-// for each of those that has sent anything its place in the block, in one byte, and the number, in eight.
+// A record of TableTaken has the highest numbers that a shard has accepted from a block of TakenBlock shards. For each
+// shard that has sent a message, the value contains the shard's position in the block (one byte) and the number (eight bytes).
 //
 // Up to release 0.10.0, each message and each accepted number had a record of its own. A store can have both forms.
 
-// Carryover takes the place of a shard for the messages that have reached a shard, but not yet their inboxes. That shard
+// Carryover is the pseudo-shard of the messages that have reached a shard, but not yet their inboxes. That shard
 // stores them as if it had sent them to Carryover, and accepts them as if they came from there.
 const Carryover = keyspace.MaxShards
 
@@ -50,7 +50,8 @@ type Outgoing struct {
 	Message []byte
 }
 
-// Ends returns the shard that accepts a message from the outbox of the given one, and the sender for which it does so.
+// Ends returns the receiver and the sender of a message in the given shard's outbox. The receiver records the
+// message's number under that sender.
 func (m Outgoing) Ends(outbox uint32) (to, from uint32) {
 	if m.To == Carryover {
 		return outbox, Carryover
@@ -66,19 +67,19 @@ func AppendOutboxKey(b []byte, to uint32, number uint64) []byte {
 // AppendParcelKey appends the key of a parcel.
 func AppendParcelKey(b []byte, number uint64) []byte { return AppendOutboxKey(b, anyShard, number) }
 
-// IsParcelKey reports whether a valid key of TableOutbox is that of a parcel.
+// IsParcelKey reports whether a valid key of TableOutbox belongs to a parcel.
 func IsParcelKey(key []byte) bool { return binary.BigEndian.Uint32(key[1:]) == anyShard }
 
 // ParcelNumber returns the number in a valid key of TableOutbox.
 func ParcelNumber(key []byte) uint64 { return binary.BigEndian.Uint64(key[1+4:]) }
 
-// BeginOutgoing appends what precedes a message in a parcel. The caller must append the message, and then call EndOutgoing.
+// BeginOutgoing appends the header of a message in a parcel. The caller must append the message, and then call EndOutgoing.
 func BeginOutgoing(b []byte, parcel uint64, to uint32, number uint64) []byte {
 	b = binary.AppendVarint(binary.AppendUvarint(b, uint64(to)), int64(number-parcel))
 	return binary.BigEndian.AppendUint32(b, 0)
 }
 
-// EndOutgoing completes the message that fills b from the index start on.
+// EndOutgoing writes the length of the message b[start:] into its header.
 func EndOutgoing(b []byte, start int) {
 	binary.BigEndian.PutUint32(b[start-lengthBytes:], uint32(len(b)-start))
 }
@@ -154,13 +155,13 @@ func AppendTaken(b []byte, from uint32, highest uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(b, byte(from%TakenBlock)), highest)
 }
 
-// IsTakenBlockKey reports whether a key of TableTaken is that of a block.
+// IsTakenBlockKey reports whether a key of TableTaken belongs to a block.
 func IsTakenBlockKey(key []byte) bool { return len(key) == 1+2 }
 
 // Taken has the highest numbers that a shard has accepted, by sending shard.
 type Taken map[uint32]uint64
 
-// Add takes the numbers in a record of TableTaken, unless t has higher ones. It returns false if the record is malformed.
+// Add adds the numbers in a record of TableTaken to t, unless t has higher ones. It returns false if the record is malformed.
 func (t Taken) Add(key, value []byte) bool {
 	raise := func(from uint32, number []byte) { t[from] = max(t[from], binary.BigEndian.Uint64(number)) }
 	if len(key) == 1+4 && len(value) == 8 {
@@ -191,7 +192,7 @@ func (a *Arrivals) Has(ctx context.Context, outbox uint32, m Outgoing) (bool, er
 	return m.Number <= highest, err
 }
 
-// Accepted returns the highest number that a shard has accepted from another, or else the store's error.
+// Accepted returns the highest number that a shard has accepted from another. It fails if the store does.
 func (a *Arrivals) Accepted(ctx context.Context, to, from uint32) (uint64, error) {
 	if taken, ok := a.taken[to]; ok {
 		return taken[from], nil

@@ -51,7 +51,7 @@ func ReadPage(ctx context.Context, scan Scan, log *slog.Logger, after uint64) (p
 }
 
 // Subqueue has the entries of a shard's queue that wait in the same slot queue. It keeps the first ones in memory,
-// and only the range of the others. Only the shard's turn may use it.
+// and remembers only the range of the others. Only the shard's turn may use it.
 type Subqueue struct {
 	// Page has fewer than two pages of entries, ordered by ticket. The shard removes those that it starts.
 	Page []record.QueuedTask
@@ -67,7 +67,7 @@ func (l *Subqueue) behind() bool { return l.cursor < l.lastSkipped }
 // HasEntries reports whether the subqueue has entries, in memory or in the store.
 func (l *Subqueue) HasEntries() bool { return len(l.Page) > 0 || l.behind() }
 
-// Add takes an entry whose ticket is higher than those of all earlier entries.
+// Add appends an entry, whose ticket must be higher than all earlier tickets.
 func (l *Subqueue) Add(entry record.QueuedTask) {
 	if l.behind() || len(l.Page) >= PageSize {
 		l.Skip(proof.TaskSpan{TaskClass: proof.TaskClassOf(entry), After: entry.Ticket - 1, Last: entry.Ticket})
@@ -76,7 +76,7 @@ func (l *Subqueue) Add(entry record.QueuedTask) {
 	}
 }
 
-// Skip takes entries that stay in the store.
+// Skip adds entries without keeping them in memory.
 func (l *Subqueue) Skip(span proof.TaskSpan) {
 	if l.behind() {
 		span.Include(proof.TaskSpan{After: l.cursor, Last: l.lastSkipped})

@@ -8,7 +8,7 @@ import (
 const (
 	// RunBytes is the memory of a run apart from its data. Most of it is the stack of a goroutine.
 	RunBytes = 16 << 10
-	// lentRooms is the memory that the runs which have lent their slots may have together, as a multiple of Pool.Room.
+	// lentRooms limits the total memory of the runs that have lent their slots, as a multiple of Pool.Room.
 	lentRooms = 4
 	// lendEvery is how long a slot queue must stand still before runs lend their slots, and the time between two checks.
 	lendEvery = 250 * time.Millisecond
@@ -95,7 +95,7 @@ func (s *Slot) Settle(bytes int) {
 	p.grant()
 }
 
-// Release gives up the slot, and reports whether that had not happened yet. The argument is true if the run has failed.
+// Release gives up the slot, and returns false if it was already released. The argument is true if the run has failed.
 func (s *Slot) Release(failed bool) bool {
 	p, t := s.lock(), s.queue.task
 	defer p.mu.Unlock()
@@ -162,7 +162,7 @@ func (t *Task) recount() {
 	t.load = load
 }
 
-// Bytes returns the memory of all runs, including what they are expected to need.
+// Bytes returns the memory of all runs, including the bytes that they are expected to need.
 func (p *Pool) Bytes() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()

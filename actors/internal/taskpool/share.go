@@ -28,11 +28,11 @@ type Task struct {
 	slotQueues [2]SlotQueue             // for first attempts and for retries
 	pool       *Pool
 	used       int
-	// bytes is the known memory of the runs. Each of the unsettled ones is expected to need further bytes, which is
-	// the mean of the given number of samples. The field load is the sum of all that.
+	// bytes is the known memory of the runs. expected is the further memory that each unsettled run is assumed to
+	// need, and is a mean of as many runs as samples says. load is the total of the known and the expected memory.
 	bytes, expected, samples, load int64
 	unsettled                      int
-	// spent is the number of credits that were missing at the time earned.
+	// spent is the number of credits that the task had used up at the time in the field earned.
 	spent  float64
 	earned time.Time
 }
@@ -117,7 +117,7 @@ func (p *Pool) vacate(t *Task) {
 	}
 }
 
-// ended follows the end of a run. The caller must hold p.mu.
+// ended refunds the credit of a retry that has not failed, and grants the free slots. The caller must hold p.mu.
 func (p *Pool) ended(l *SlotQueue, failed bool) {
 	t := l.task
 	if l.paced && !failed {
@@ -188,7 +188,7 @@ func (p *Pool) grant() {
 }
 
 // nextToServe returns the open slot queue that gets the next slot, or nil. If a slot queue lacks only a credit,
-// neediest arranges for a later grant. The caller must hold p.mu.
+// nextToServe arranges for a later grant. The caller must hold p.mu.
 func (p *Pool) nextToServe() (best *SlotQueue) {
 	for _, t := range p.tasks {
 		for i := range t.slotQueues {

@@ -11,8 +11,8 @@
 //   - A slot that becomes free goes to the waiting task that has the fewest, so busy tasks converge on
 //     equal shares. The shards that wait for the same task receive one slot at a time, in turn.
 //
-// The memory of the runs is divided in the same way. Some of it is unknown when a slot is taken, such as that of a
-// task's reply, so a run counts with the mean of its task's recent runs until then; see [Slot].
+// The memory of the runs is divided in the same way. Some of it is unknown when a slot is taken, such as the size of a
+// task's reply. Until it is known, the pool assumes the mean of the task's recent runs; see [Slot].
 //
 // A run may wait for work that needs a slot itself. So if a slot queue stands still, the runs that wait for grains lend
 // their slots. Such a run continues without one, and its memory counts toward a higher limit. At that limit, the

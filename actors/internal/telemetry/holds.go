@@ -3,7 +3,7 @@ package telemetry
 import "time"
 
 const (
-	// longestHold is the duration from which a hold does not count. Such a hold has waited for the end of a
+	// A hold that lasts for longestHold or more is not counted. Such a hold has waited for the end of a
 	// failure, which says nothing about the load.
 	longestHold = time.Second
 	// holdsKnownAfter is the time from the first hold until the averages no longer depend on single holds.

@@ -14,7 +14,7 @@ type TimedRun struct {
 	Weight float64
 }
 
-// Batch holds what has to happen when the commands of a batch are answered. A command is named by the position of
+// Batch holds the timed runs and spans that end when the commands of a batch are answered. A command is named by the position of
 // its slice in the batch. The methods may be called concurrently once the batch has begun.
 type Batch struct {
 	origin  time.Time

@@ -72,7 +72,7 @@ type Methods struct {
 	ticked   time.Duration // only the sweeper uses this field
 
 	mu sync.Mutex // protects the fields below
-	// recent is the base of most figures, and current that of the current rates.
+	// Most figures are computed from the window recent, and the current rates from the window current.
 	recent, current window
 }
 
