@@ -103,7 +103,7 @@ func TestAQuotaIsExactThroughKills(t *testing.T) {
 	defer node.Close()
 	months, billed := must(QuotaAt(node, "month/edge/plan=free/tenant=acme").Usage(ctx)), int64(0)
 	for _, used := range months {
-		billed += used
+		billed += used.OK
 	}
 	if billed != admitted.Load() || (billed != quota && len(months) == 1) { // a month may end during the test
 		t.Errorf("%d hits were admitted, and the usage is %v", admitted.Load(), months)

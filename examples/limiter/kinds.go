@@ -50,7 +50,7 @@ type Take struct {
 	Rule
 
 	Hits int64
-	// Forced hits may have happened already, so they count even beyond the limit.
+	// Forced hits belong to a request that has been rejected. They may have happened already, so they count even beyond the limit.
 	Forced bool `json:",omitempty"`
 }
 
@@ -110,11 +110,11 @@ type Bucket struct {
 	// Missing is what the bucket lacked at the Unix millisecond At. So that no rounding occurs, a token has
 	// as many parts as the rule's unit has milliseconds, and each millisecond adds Limit parts.
 	Missing, At int64
-	// Owed has the parts of the forced hits that did not fit. They are repaid after the missing ones.
+	// Owed has the parts of the counted hits that did not fit. They are repaid after the missing ones.
 	Owed int64 `json:",omitempty"`
 }
 
-// Take takes a token for each hit, unless there are too few. Several forced hits are then owed.
+// Take takes a token for each hit, unless there are too few. Several hits that it may not refuse are then owed.
 //
 //quern:refuses OverLimit
 func (b *Bucket) Take(t *grains.Turn, q Take) (Status, error) {
@@ -156,7 +156,7 @@ func (b *Bucket) fill(parts int64) {
 
 // mayOwe reports whether a take can put a bucket into debt. Such a take ignores the debt, and all others wait for it.
 // If one take did both, each rejected try of a request would put off the next one.
-func (q Take) mayOwe() bool { return q.Forced && q.Hits > 1 }
+func (q Take) mayOwe() bool { return q.Hits > 1 }
 
 // lacks returns the parts that are not available to a take.
 func (b *Bucket) lacks(q Take) int64 {
@@ -196,9 +196,19 @@ func (r Rule) refill(parts int64) time.Duration {
 //quern:kind
 type Quota struct {
 	Used map[string]int64 // by month, such as "2030-01"
+	// Forced has the part of Used that was forced.
+	Forced map[string]int64 `json:",omitempty"`
 }
 
 const monthLayout = "2006-01"
+
+func addTo(months map[string]int64, name string, hits int64) map[string]int64 {
+	if months == nil {
+		months = make(map[string]int64)
+	}
+	months[name] = add(months[name], hits)
+	return months
+}
 
 // Take counts hits for this month, unless it refuses them.
 //
@@ -209,10 +219,10 @@ func (s *Quota) Take(t *grains.Turn, q Take) (Status, error) {
 	if over && q.mayRefuse() {
 		return Status{}, overLimit(q.Limit-s.Used[name], reset)
 	}
-	if s.Used == nil {
-		s.Used = make(map[string]int64)
+	s.Used = addTo(s.Used, name, q.Hits)
+	if q.Forced && q.Hits > 0 {
+		s.Forced = addTo(s.Forced, name, q.Hits)
 	}
-	s.Used[name] = add(s.Used[name], q.Hits)
 	t.ExpireAt(end.AddDate(1, 0, 0))
 	return Status{Left: max(q.Limit-s.Used[name], 0), Reset: reset, Over: over}, nil
 }
@@ -223,5 +233,16 @@ func (s *Quota) Peek(v *grains.View, q Take) Status {
 	return Status{Left: left, Reset: month.end(v.Now()).Sub(v.Now()), Over: q.exceeds(left)}
 }
 
+// Hits divides the hits of a month by the answer that their requests have got. Only the gateway knows
+// whether those over the limit have happened: it has either reported them after a response, or asked for them in vain.
+type Hits struct{ OK, OverLimit int64 }
+
 // Usage returns the hits of each month, for billing.
-func (s *Quota) Usage(*grains.View) map[string]int64 { return s.Used }
+func (s *Quota) Usage(*grains.View) map[string]Hits {
+	months := make(map[string]Hits)
+	for name, used := range s.Used {
+		over := min(s.Forced[name], used) // a refund lowers OK first
+		months[name] = Hits{OK: used - over, OverLimit: over}
+	}
+	return months
+}

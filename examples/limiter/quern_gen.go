@@ -39,7 +39,7 @@ func NewWindowKind(more ...grains.Part[Window]) *grains.Kind {
 			return state.Peek(t, in), nil
 		}),
 		grains.DescribeType[Window, Take]("A Take carries its rule, so a changed rule applies to the counts that exist. Negative hits are a refund.", map[string]string{
-			"Forced": "Forced hits may have happened already, so they count even beyond the limit.",
+			"Forced": "Forced hits belong to a request that has been rejected. They may have happened already, so they count even beyond the limit.",
 		}),
 		grains.DescribeType[Window, Rule]("A Rule allows Limit hits in each Unit. If it has a Burst, it describes a token bucket of that size.", map[string]string{
 			"Shadow": "Shadow reports an excess instead of refusing it.",
@@ -151,14 +151,14 @@ const BucketKind grains.Name = "Bucket"
 
 // BucketMethods are the methods of Bucket.
 var BucketMethods = struct {
-	// Take takes a token for each hit, unless there are too few. Several forced hits are then owed.
+	// Take takes a token for each hit, unless there are too few. Several hits that it may not refuse are then owed.
 	Take grains.WriteMethod[Take, Status]
 	// Peek returns the status without taking tokens.
 	Peek grains.ReadMethod[Take, Status]
 }{
 	grains.Write[Take, Status](BucketKind, "Take").
 		Refuses(OverLimit).
-		Describe("Take takes a token for each hit, unless there are too few. Several forced hits are then owed."),
+		Describe("Take takes a token for each hit, unless there are too few. Several hits that it may not refuse are then owed."),
 	grains.Read[Take, Status](BucketKind, "Peek").
 		Describe("Peek returns the status without taking tokens."),
 }
@@ -173,7 +173,7 @@ func NewBucketKind(more ...grains.Part[Bucket]) *grains.Kind {
 			return state.Peek(t, in), nil
 		}),
 		grains.DescribeType[Bucket, Take]("A Take carries its rule, so a changed rule applies to the counts that exist. Negative hits are a refund.", map[string]string{
-			"Forced": "Forced hits may have happened already, so they count even beyond the limit.",
+			"Forced": "Forced hits belong to a request that has been rejected. They may have happened already, so they count even beyond the limit.",
 		}),
 		grains.DescribeType[Bucket, Rule]("A Rule allows Limit hits in each Unit. If it has a Burst, it describes a token bucket of that size.", map[string]string{
 			"Shadow": "Shadow reports an excess instead of refusing it.",
@@ -224,7 +224,7 @@ func (h BucketHandle) Guarded(g handles.Guard) BucketHandle {
 	return h
 }
 
-// Take takes a token for each hit, unless there are too few. Several forced hits are then owed.
+// Take takes a token for each hit, unless there are too few. Several hits that it may not refuse are then owed.
 func (h BucketHandle) Take(ctx context.Context, q Take) (Status, error) {
 	m := BucketMethods.Take.IdempotencyKey(h.once)
 	if h.guard != nil {
@@ -256,7 +256,7 @@ type BucketSender struct {
 // SendToBucket returns a handle whose methods send messages from the turn t to the grain with the given key.
 func SendToBucket(t grains.AnyTurn, key string) BucketSender { return BucketSender{t, key} }
 
-// Take takes a token for each hit, unless there are too few. Several forced hits are then owed.
+// Take takes a token for each hit, unless there are too few. Several hits that it may not refuse are then owed.
 func (h BucketSender) Take(q Take, options ...grains.SendOption) {
 	BucketMethods.Take.Send(h.turn, h.key, q, options...)
 }
@@ -270,7 +270,7 @@ type BucketTxn struct {
 // BucketIn returns a handle whose methods add calls of the grain with the given key to a transaction.
 func BucketIn(txn *handles.Txn, key string) BucketTxn { return BucketTxn{txn, key} }
 
-// Take takes a token for each hit, unless there are too few. Several forced hits are then owed.
+// Take takes a token for each hit, unless there are too few. Several hits that it may not refuse are then owed.
 func (h BucketTxn) Take(q Take) grains.Reply[Status] {
 	return BucketMethods.Take.In(h.txn, h.key, q)
 }
@@ -290,14 +290,14 @@ var QuotaMethods = struct {
 	// Peek returns the status without counting the hits.
 	Peek grains.ReadMethod[Take, Status]
 	// Usage returns the hits of each month, for billing.
-	Usage grains.ReadMethod[struct{}, map[string]int64]
+	Usage grains.ReadMethod[struct{}, map[string]Hits]
 }{
 	grains.Write[Take, Status](QuotaKind, "Take").
 		Refuses(OverLimit).
 		Describe("Take counts hits for this month, unless it refuses them."),
 	grains.Read[Take, Status](QuotaKind, "Peek").
 		Describe("Peek returns the status without counting the hits."),
-	grains.Read[struct{}, map[string]int64](QuotaKind, "Usage").
+	grains.Read[struct{}, map[string]Hits](QuotaKind, "Usage").
 		Describe("Usage returns the hits of each month, for billing."),
 }
 
@@ -310,11 +310,11 @@ func NewQuotaKind(more ...grains.Part[Quota]) *grains.Kind {
 		grains.OnRead(QuotaMethods.Peek, func(state *Quota, t *grains.View, in Take) (Status, error) {
 			return state.Peek(t, in), nil
 		}),
-		grains.OnRead(QuotaMethods.Usage, func(state *Quota, t *grains.View, in struct{}) (map[string]int64, error) {
+		grains.OnRead(QuotaMethods.Usage, func(state *Quota, t *grains.View, in struct{}) (map[string]Hits, error) {
 			return state.Usage(t), nil
 		}),
 		grains.DescribeType[Quota, Take]("A Take carries its rule, so a changed rule applies to the counts that exist. Negative hits are a refund.", map[string]string{
-			"Forced": "Forced hits may have happened already, so they count even beyond the limit.",
+			"Forced": "Forced hits belong to a request that has been rejected. They may have happened already, so they count even beyond the limit.",
 		}),
 		grains.DescribeType[Quota, Rule]("A Rule allows Limit hits in each Unit. If it has a Burst, it describes a token bucket of that size.", map[string]string{
 			"Shadow": "Shadow reports an excess instead of refusing it.",
@@ -322,11 +322,12 @@ func NewQuotaKind(more ...grains.Part[Quota]) *grains.Kind {
 		grains.DescribeType[Quota, Status]("Status is what a limit has left, and the time until it has everything again.", map[string]string{
 			"Over": "Over says that the hits exceed the limit. Reset is then the time to wait.",
 		}),
+		grains.DescribeType[Quota, Hits]("Hits divides the hits of a month by the answer that their requests have got. Only the gateway knows\nwhether those over the limit have happened: it has either reported them after a response, or asked for them in vain.", nil),
 	}
 	k := grains.New(QuotaKind, append(parts, more...)...)
 	k.Describe("Quota counts the hits of one key in each calendar month. It expires a year after the last month in which it was used.")
 	k.Invalid(generated.CheckReply[Status]("Peek"))
-	k.Invalid(generated.CheckReply[map[string]int64]("Usage"))
+	k.Invalid(generated.CheckReply[map[string]Hits]("Usage"))
 	return k.Invalid(generated.Check[Quota]("Take", "Peek", "Usage"))
 }
 
@@ -390,7 +391,7 @@ func (h QuotaHandle) WatchPeek(ctx context.Context, q Take) iter.Seq2[Status, er
 }
 
 // Usage returns the hits of each month, for billing.
-func (h QuotaHandle) Usage(ctx context.Context) (map[string]int64, error) {
+func (h QuotaHandle) Usage(ctx context.Context) (map[string]Hits, error) {
 	m := QuotaMethods.Usage
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
@@ -399,7 +400,7 @@ func (h QuotaHandle) Usage(ctx context.Context) (map[string]int64, error) {
 }
 
 // WatchUsage yields the reply of Usage, and then a new reply after each change that alters it.
-func (h QuotaHandle) WatchUsage(ctx context.Context) iter.Seq2[map[string]int64, error] {
+func (h QuotaHandle) WatchUsage(ctx context.Context) iter.Seq2[map[string]Hits, error] {
 	return QuotaMethods.Usage.Watch(ctx, h.to, h.key, struct{}{})
 }
 
@@ -437,7 +438,7 @@ func (h QuotaTxn) Peek(q Take) grains.Reply[Status] {
 }
 
 // Usage returns the hits of each month, for billing.
-func (h QuotaTxn) Usage() grains.Reply[map[string]int64] {
+func (h QuotaTxn) Usage() grains.Reply[map[string]Hits] {
 	return QuotaMethods.Usage.In(h.txn, h.key, struct{}{})
 }
 
@@ -450,4 +451,4 @@ func (h QuotaTxn) Usage() grains.Reply[map[string]int64] {
 //quern:serves Quota/Usage
 //quern:serves Window/Peek
 //quern:serves Window/Take
-//quern:sum 19ee49ee5b3fe821
+//quern:sum 3224c33dc5b67206

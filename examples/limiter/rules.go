@@ -18,7 +18,7 @@ import (
 type domain struct {
 	Name        string `yaml:"domain"`
 	Descriptors descriptors
-	// CountRejected says whether the hits of a rejected request count; see service.forces.
+	// CountRejected says whether the hits of a rejected request count; see service.countsRejected.
 	CountRejected *bool `yaml:"count_rejected"`
 
 	file string

@@ -63,16 +63,11 @@ func (s *service) ShouldRateLimit(ctx context.Context, in *rls.RateLimitRequest)
 	if len(checks) == 0 {
 		return out, nil
 	}
-	var wait time.Duration
-	err = s.take(ctx, checks)
-	switch e, _ := errors.AsType[*failure.Error](err); {
-	case err == nil:
-	case e.NotNow():
-		wait = e.RetryAfter
-		s.peek(ctx, checks)
-	case e != nil:
+	wait, err := s.decide(ctx, checks, s.countsRejected(in.GetDomain(), checks))
+	if e, ok := errors.AsType[*failure.Error](err); ok {
 		return nil, status.Error(codes.Code(e.Reason.Code()), e.Error())
-	default:
+	}
+	if err != nil {
 		return nil, err
 	}
 	for _, c := range checks {
@@ -88,13 +83,34 @@ func (s *service) ShouldRateLimit(ctx context.Context, in *rls.RateLimitRequest)
 // seconds rounds up, because Envoy drops a fraction, and a client would retry too early.
 func seconds(d time.Duration) int64 { return int64((d + time.Second - 1) / time.Second) }
 
-func (s *service) take(ctx context.Context, checks []*check) error {
-	// By default, Envoy serves a request whose check has timed out. A quota must still count it, and forced hits always count.
-	if slices.ContainsFunc(checks, func(c *check) bool { return c.take.Unit == month || c.take.Forced }) {
+// decide takes the hits of all checks. If a limit refuses, it returns the time to wait, and forces the hits if they must count.
+func (s *service) decide(ctx context.Context, checks []*check, mustCount bool) (wait time.Duration, _ error) {
+	// By default, Envoy serves a request whose check has timed out, so a quota must still count it.
+	taking := ctx
+	if mustCount || slices.ContainsFunc(checks, func(c *check) bool { return c.take.Unit == month }) {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), patience)
+		taking, cancel = context.WithTimeout(context.WithoutCancel(ctx), patience)
 		defer cancel()
 	}
+	err := s.take(taking, checks)
+	switch e, _ := errors.AsType[*failure.Error](err); {
+	case e.NotNow():
+		wait = e.RetryAfter
+	case mustCount && errors.Is(err, failure.IDReused): // an earlier try has forced the hits, and its result is stored
+	default:
+		return 0, err
+	}
+	if !mustCount {
+		s.peek(ctx, checks)
+		return wait, nil
+	}
+	for _, c := range checks {
+		c.take.Forced = true
+	}
+	return wait, s.take(taking, checks)
+}
+
+func (s *service) take(ctx context.Context, checks []*check) error {
 	id := strings.Join(metadata.ValueFromIncomingContext(ctx, "idempotency-key"), ",")
 	if len(checks) > 1 {
 		return s.takeAll(ctx, id, checks)
@@ -193,7 +209,6 @@ func (s *service) plan(in *rls.RateLimitRequest, out *rls.RateLimitResponse) (ch
 	if in.GetDomain() == "" || len(in.GetDescriptors()) == 0 {
 		return nil, errors.New("a request needs a domain and a descriptor")
 	}
-	forced := s.forces(in)
 	var replaced []limitName
 	for _, d := range in.GetDescriptors() {
 		c := &check{status: &rls.RateLimitResponse_DescriptorStatus{Code: rls.RateLimitResponse_OK}}
@@ -212,22 +227,20 @@ func (s *service) plan(in *rls.RateLimitRequest, out *rls.RateLimitResponse) (ch
 			c.status.LimitRemaining = math.MaxUint32
 			continue
 		}
-		c.take = Take{Rule: c.limit.rule(), Hits: hitsOf(in, d), Forced: forced}
+		c.take = Take{Rule: c.limit.rule(), Hits: hitsOf(in, d)}
 		c.key = shorten(string(c.take.Unit) + "/" + path)
 		checks = append(checks, c)
 	}
 	return slices.DeleteFunc(checks, func(c *check) bool { return slices.Contains(replaced, limitName{c.limit.Name}) }), nil
 }
 
-// forces reports whether a request counts even if it is rejected. The API does not tell a check before a request from
-// a report after its response, so by default, a descriptor with several hits of its own is taken for a report.
-func (s *service) forces(in *rls.RateLimitRequest) bool {
-	if choice := s.domains[in.GetDomain()].CountRejected; choice != nil {
+// countsRejected reports whether a request counts even if it is rejected. Envoy reports a cost after a response in the same
+// form in which it asks for one in advance, so by default, every cost counts, as in Envoy's own limiter.
+func (s *service) countsRejected(domain string, checks []*check) bool {
+	if choice := s.domains[domain].CountRejected; choice != nil {
 		return *choice
 	}
-	return slices.ContainsFunc(in.GetDescriptors(), func(d *common.RateLimitDescriptor) bool {
-		return d.GetHitsAddend().GetValue() > 1 && !d.GetIsNegativeHits()
-	})
+	return slices.ContainsFunc(checks, func(c *check) bool { return c.take.Hits > 1 })
 }
 
 // find returns the limit of a request's descriptor, or nil, and the path that identifies its count. The values

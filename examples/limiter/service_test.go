@@ -112,7 +112,7 @@ func (g gateway) ask(descriptors string, hits uint32, want string) {
 	g.send(request(descriptors, hits), want)
 }
 
-func (g gateway) wantBill(key string, want map[string]int64) {
+func (g gateway) wantBill(key string, want map[string]Hits) {
 	g.t.Helper()
 	if used := must(QuotaAt(g, key).Usage(g.t.Context())); !maps.Equal(used, want) {
 		g.t.Errorf("the usage is %v, want %v", used, want)
@@ -120,7 +120,7 @@ func (g gateway) wantBill(key string, want map[string]int64) {
 }
 
 func TestWindow(t *testing.T) {
-	g := newGateway(t)
+	g := newGateway(t, "count_rejected: false")
 	g.Advance(20 * time.Second)
 	g.ask("ip=a", 0, "OK 1/2 40s")
 	g.ask("ip=a", 2, "OVER_LIMIT 1/2 40s, retry-after 40")
@@ -134,7 +134,7 @@ func TestWindow(t *testing.T) {
 }
 
 func TestBucket(t *testing.T) {
-	g := newGateway(t)
+	g := newGateway(t, "count_rejected: false")
 	g.ask("bucket=a", math.MaxUint32, "OVER_LIMIT 6/3 1s, retry-after 1")
 	g.ask("bucket=a", 6, "OK 0/3 2s")
 	g.ask("bucket=a", 1, "OVER_LIMIT 0/3 1s, retry-after 1")
@@ -162,11 +162,11 @@ func TestQuotaFollowsTheCalendar(t *testing.T) {
 	gone, cancel := context.WithCancel(t.Context())
 	cancel() // Envoy has given up, and serves the request
 	must(g.limiter.ShouldRateLimit(gone, request("plan=p,tenant=t", 1)))
-	g.wantBill("month/d/plan=p/tenant=t", map[string]int64{"2033-02": 3, "2033-03": 2})
+	g.wantBill("month/d/plan=p/tenant=t", map[string]Hits{"2033-02": {OK: 3}, "2033-03": {OK: 2}})
 }
 
 func TestARequestCountsForAllLimitsOrNone(t *testing.T) {
-	g := newGateway(t)
+	g := newGateway(t, "count_rejected: false")
 	const all = "ip=a other=x plan=p,tenant=t bucket=b"
 	g.ask(all, 2, "OK 0/2 1m0s, OK, OK 1/3 24h0m0s, OK 4/3 1s")
 	g.ask(all, 1, "OVER_LIMIT 0/2 1m0s, OK, OK 1/3 24h0m0s, OK 4/3 1s, retry-after 60")
@@ -227,7 +227,7 @@ func TestReportedHitsCountInWindowsAndQuotas(t *testing.T) {
 	g.send(withCost("w=a q=a", 0), over)
 	g.send(withCost("w=a q=a", 1), over)   // one hit is a check, and does not count
 	g.send(withCost("w=a q=a", 600), over) // its request began while something was left
-	g.wantBill("month/d/q=a", map[string]int64{"2033-02": 1800})
+	g.wantBill("month/d/q=a", map[string]Hits{"2033-02": {OK: 600, OverLimit: 1200}})
 
 	refund := withCost("w=a", 900)
 	refund.Descriptors[0].IsNegativeHits = true
@@ -237,6 +237,25 @@ func TestReportedHitsCountInWindowsAndQuotas(t *testing.T) {
 	cancel()
 	must(g.limiter.ShouldRateLimit(gone, withCost("w=a", 50)))
 	g.send(withCost("w=a", 0), "OK 50/1000 24h0m0s")
+}
+
+// Envoy puts a cost from its filter state into the request, and not into the descriptors.
+func TestReportedHitsOfTheWholeRequestCount(t *testing.T) {
+	g := newGateway(t, "  - {key: q, rate_limit: {unit: month, requests_per_unit: 1000}}")
+	g.ask("q=a", 0, "OK 999/1000 24h0m0s")
+	g.ask("q=a", 600, "OK 399/1000 24h0m0s")
+	g.ask("q=a", 0, "OK 398/1000 24h0m0s")
+	g.ask("q=a", 600, "OVER_LIMIT 0/1000 24h0m0s, retry-after 86400")
+	g.ask("q=a", 0, "OVER_LIMIT 0/1000 24h0m0s, retry-after 86400")
+	g.wantBill("month/d/q=a", map[string]Hits{"2033-02": {OK: 602, OverLimit: 600}})
+}
+
+func TestARejectedCostIsNotBilledAsAdmitted(t *testing.T) {
+	g := newGateway(t)
+	g.send(withCost("ip=bad plan=p,tenant=t", 2), "OVER_LIMIT 0/0 1h0m0s, OK 1/3 24h0m0s, retry-after 3600") // by another limit
+	g.ask("plan=p,tenant=t", 1, "OK 0/3 24h0m0s")
+	g.ask("plan=p,tenant=t", 5, "OVER_LIMIT 0/3 24h0m0s, retry-after 86400")
+	g.wantBill("month/d/plan=p/tenant=t", map[string]Hits{"2033-02": {OK: 1, OverLimit: 7}})
 }
 
 func TestReportedHitsPutABucketInDebt(t *testing.T) {
@@ -285,7 +304,7 @@ func TestHugeReportsDoNotOverflow(t *testing.T) {
 			}
 		}
 	}
-	g.wantBill("month/d/plan=p/tenant=t", map[string]int64{"2033-02": 1 << 53})
+	g.wantBill("month/d/plan=p/tenant=t", map[string]Hits{"2033-02": {OverLimit: 1 << 53}})
 	g.Advance(367 * 24 * time.Hour)
 	for _, descriptor := range all {
 		if code(descriptor, 0) != rls.RateLimitResponse_OK {
@@ -298,9 +317,12 @@ func TestARepeatedReportCountsOnce(t *testing.T) {
 	g := newGateway(t)
 	ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs("idempotency-key", "7"))
 	for range 2 {
-		must(g.limiter.ShouldRateLimit(ctx, withCost("ip=a plan=p,tenant=t", 5)))
+		if out := must(g.limiter.ShouldRateLimit(ctx, withCost("ip=a plan=p,tenant=t", 3))); out.GetOverallCode() != rls.RateLimitResponse_OVER_LIMIT {
+			t.Errorf("got %v", out)
+		}
+		g.Advance(time.Minute) // the window ends
 	}
-	g.wantBill("month/d/plan=p/tenant=t", map[string]int64{"2033-02": 5})
+	g.wantBill("month/d/plan=p/tenant=t", map[string]Hits{"2033-02": {OverLimit: 3}})
 }
 
 func TestCountRejected(t *testing.T) {
@@ -309,7 +331,7 @@ func TestCountRejected(t *testing.T) {
 		g := newGateway(t, "count_rejected: true")
 		g.ask("ip=bad plan=p,tenant=t", 1, over+"OK 2/3 24h0m0s, retry-after 3600")
 		g.ask("plan=p,tenant=t", 5, "OVER_LIMIT 0/3 24h0m0s, retry-after 86400")
-		g.wantBill("month/d/plan=p/tenant=t", map[string]int64{"2033-02": 6})
+		g.wantBill("month/d/plan=p/tenant=t", map[string]Hits{"2033-02": {OverLimit: 6}})
 	})
 	t.Run("false", func(t *testing.T) {
 		g := newGateway(t, "count_rejected: false")
@@ -322,11 +344,12 @@ func TestShadowMode(t *testing.T) {
 	g := newGateway(t,
 		"  - {key: w, shadow_mode: true, rate_limit: {unit: day, requests_per_unit: 1}}",
 		"  - {key: b, shadow_mode: true, rate_limit: {unit: minute, requests_per_unit: 1, burst: 1}}",
-		"  - {key: q, value: a*, shadow_mode: true, rate_limit: {unit: month, requests_per_unit: 1}}")
+		"  - {key: q, value: a*, shadow_mode: true, rate_limit: {unit: month, requests_per_unit: 1}}",
+		"count_rejected: false")
 	g.ask("w=a b=a q=a", 1, "OK 0/1 24h0m0s, OK 0/1 1m0s, OK 0/1 24h0m0s")
 	g.ask("w=a b=a q=a ip=a", 1, "OK 0/1 24h0m0s, OK 0/1 1m0s, OK 0/1 24h0m0s, OK 1/2 1m0s")
 	g.ask("q=a ip=a", 2, "OK 0/1 24h0m0s, OVER_LIMIT 1/2 1m0s, retry-after 60")
-	g.wantBill("month/d/q=a", map[string]int64{"2033-02": 2})
+	g.wantBill("month/d/q=a", map[string]Hits{"2033-02": {OK: 2}})
 	g.Advance(time.Minute)
 	g.ask("b=a", 1, "OK 0/1 1m0s") // the bucket has no debt
 
