@@ -31,6 +31,17 @@ func TestModuleExports(t *testing.T) {
 	withModule(t).Run(t, "exports.js", newSite(t).URL)
 }
 
+// TestConsoleTypes type-checks the console's code, and its use of the module's declarations.
+func TestConsoleTypes(t *testing.T) {
+	t.Parallel()
+	js := withModule(t)
+	if err := os.CopyFS(js.Dir+"/console", os.DirFS("../../../server/internal/web/console")); err != nil {
+		t.Fatal(err)
+	}
+	js.Run(t, "node_modules/tsc/bin/tsc", "--allowJs", "--checkJs", "--strict", "false", "--noUnusedLocals", "--noEmit",
+		"--target", "esnext", "--module", "nodenext", "uplot.d.ts", "console/main.js")
+}
+
 func TestModuleBatches(t *testing.T) {
 	t.Parallel()
 	batching, plain := serveSite(t, quern.Batches(ownBoards(t))), serveSite(t, ownBoards(t))

@@ -16,7 +16,7 @@
 // after a reload each attempt sends the same request.
 import { QuernError } from "../quern.js";
 import { exact, post } from "./api.js";
-import { h } from "./dom.js";
+import { closest, h } from "./dom.js";
 import { isRecord, lines, shorten } from "./fields.js";
 import { errorText, name } from "./format.js";
 
@@ -84,14 +84,15 @@ export async function submit(form, change) {
 }
 
 addEventListener("input", ({ target }) => {
+  const { form } = /** @type {HTMLInputElement} */ (target);
   for (const action of actions.values()) {
-    if (action.phase === "done" && target.form && target.form === action.change?.form) action.edited = true;
+    if (action.phase === "done" && form && form === action.change?.form) action.edited = true;
   }
 });
 
 // The second click of a double click is no intention. It may even hit another button, if the first has changed the page.
 addEventListener("click", (event) => {
-  if (event.detail < 2 || !event.target.closest("button:not([aria-pressed], th *)")) return;
+  if (event.detail < 2 || !closest(event, "button:not([aria-pressed], th *)")) return;
   event.preventDefault();
   event.stopPropagation();
 }, { capture: true });

@@ -5,6 +5,9 @@ import { QuernError, connect } from "../quern.js";
 const tokenName = "quern-token";
 const timeout = 15000; // milliseconds
 
+// @ts-expect-error The declarations hide the constructor from applications.
+const errorOf = (body, status = 0) => new QuernError(body, status);
+
 export const signedIn = () => sessionStorage.getItem(tokenName) !== null;
 
 export const signOut = () => sessionStorage.removeItem(tokenName);
@@ -27,6 +30,7 @@ export const isOutage = ({ status, reason }) =>
   status === 0 || (reason ? [429, 503, 504].includes(status) && !["REFUSED", "INDEX_NOT_READY"].includes(reason) : status >= 500);
 
 // failed turns the error of one of a view's requests into a value, so that the view can show the results of the others.
+/** @returns {{ error: any, [field: string]: any }} */
 export function failed(error) {
   if (isOutage(error)) throw error;
   return { error };
@@ -36,13 +40,14 @@ export function failed(error) {
 // throws if the browser cannot do that.
 export const exact = (text) => JSON.parse(text, (_, value, context) => {
   if (typeof value !== "number" || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
-  if (!JSON.rawJSON) throw new QuernError({ message: "This browser rounds large numbers: use quern grain instead." }, 400);
+  if (!JSON.rawJSON) throw errorOf({ message: "This browser rounds large numbers: use quern grain instead." }, 400);
   return JSON.rawJSON(context.source);
 });
 
 const loginOf = (token = sessionStorage.getItem(tokenName)) => (token ? { Authorization: `Bearer ${token}` } : {});
 
 // read sends every read. It makes one attempt, so that a page learns of an outage at once. A signal replaces the timeout.
+/** @type {(path: string, request?: any, options?: { signal?: AbortSignal, parse?: (text: string) => any, token?: string }) => Promise<any>} */
 async function read(path, request, { signal = AbortSignal.timeout(timeout), parse = JSON.parse, token } = {}) {
   const headers = { ...loginOf(token), "Content-Type": "application/json" };
   let response, text;
@@ -51,11 +56,11 @@ async function read(path, request, { signal = AbortSignal.timeout(timeout), pars
     text = await response.text();
     if (response.ok) return parse(text);
   } catch (error) {
-    throw error instanceof QuernError ? error : new QuernError({ message: `no usable response: ${error.message}` });
+    throw error instanceof QuernError ? error : errorOf({ message: `no usable response: ${error.message}` });
   }
   const type = response.headers.get("Content-Type") ?? ""; // a proxy may have responded
   const body = type.startsWith("application/json") ? JSON.parse(text) : type.startsWith("text/plain") && text && { message: text.trim() };
-  throw new QuernError({ message: `the response has the status ${response.status}`, ...body }, response.status);
+  throw errorOf({ message: `the response has the status ${response.status}`, ...body }, response.status);
 }
 
 export const activity = () => read("activity");
@@ -77,5 +82,6 @@ export const apiWrite = (method, request) => ({ method, request });
 export const grainWrite = (kind, method, key, request) => ({ kind, method, key, request });
 
 // post sends a write, and returns its reply. It needs no idempotency key if the write is safe to repeat.
+/** @type {(write: { kind?: string, method: string, key?: string, request?: any }, idempotencyKey?: string) => Promise<any>} */
 export const post = ({ kind, method, key, request }, idempotencyKey) => (kind === undefined ?
   client().post(`./quern.v1.${method}`, { ...request, idempotencyKey }) : client().call(`/${kind}/${method}`, key, request, { idempotencyKey }));

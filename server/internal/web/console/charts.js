@@ -2,8 +2,6 @@
 import { h } from "./dom.js";
 import { dateText, rate, took } from "./format.js";
 
-/* global uPlot */
-
 const height = 104;
 const interval = 10; // seconds that a point covers
 
@@ -56,7 +54,7 @@ export function draw(points) {
     charts.delete(element);
   }
   for (const element of document.querySelectorAll("[data-own]")) {
-    const kind = kinds[element.dataset.own];
+    const kind = kinds[element.getAttribute("data-own")];
     if (!charts.has(element)) charts.set(element, make(element, kind));
     const times = points.map((point) => Number(point.atMs) / 1000);
     const values = points.map(kind.of);

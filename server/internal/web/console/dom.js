@@ -99,6 +99,9 @@ export const numeric = (...titles) => titles.map((title) => ({ title, number: tr
 // leaves their focus and their text alone.
 export const noCard = () => h("section", { hidden: true });
 
+// closest returns the nearest element around an event's target that matches a selector, or null.
+export const closest = ({ target }, selector) => target.closest(selector);
+
 // submitted returns a handler that passes a form's data and the form itself to action.
 export const submitted = (action) => async (event) => {
   event.preventDefault();

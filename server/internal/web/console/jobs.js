@@ -65,7 +65,7 @@ export function actions({ kind, key, Paused }) {
 // offers reports whether a method applies to the queue.
 export const offers = ({ info }, method) => info.Performer === "workers" || !["Take", "Extend", "Finish"].includes(method);
 
-const limitText = ({ Running, Starts, Per } = {}) =>
+const limitText = ({ Running = 0, Starts = 0, Per = 0 } = {}) =>
   [Running && `${count(Running)} at a time`, Starts && `${count(Starts)} per ${took(Per / 1e9)}`].filter(Boolean).join(", ");
 
 const performers = { function: "A function", workflow: "A workflow", workers: "External workers" };
@@ -94,7 +94,7 @@ function repairAll({ kind, key }, method) {
   const confirm = async () => {
     const jobs = await deadJobs(kind, key, "", Infinity).catch((error) => ({ error }));
     if (location.hash !== address) return false;
-    if (!jobs.length) return jobs; // run reports that
+    if ("error" in jobs || jobs.length === 0) return jobs; // run reports that
     const fields = method === "Drop" ? [{ label: `Type ${jobs.length} to confirm `, pattern: String(jobs.length), inputmode: "numeric", autocomplete: "off" }] : [];
     return (await ask(`${method} ${plural(jobs.length, "dead job")}?`, repairs[method][0].replace("The job", "Each job"), method, fields)) && jobs;
   };

@@ -328,7 +328,7 @@ async function changeMessage(action, message) {
 // pendingMessages lists the stuck messages first. Unless the address has all, it lists only the first messages.
 function pendingMessages({ kind, key }, of, messages) {
   if (messages.length === 0) return noCard();
-  const listed = messages.toSorted((a, b) => isStuck(b) - isStuck(a)).slice(0, of.has("all") ? Infinity : shown);
+  const listed = messages.toSorted((a, b) => Number(isStuck(b)) - Number(isStuck(a))).slice(0, of.has("all") ? Infinity : shown);
   const total = messages.length + (messages.at(-1).omitted ?? 0);
   const button = (title, id, explanation) => h("button", { type: "button", "aria-label": `${title} ${id}`, onclick: () => act({
     title, of: [kind, key, id], starts: title === "Retry",

@@ -35,6 +35,7 @@ const percent = (part, all) => `${rate(Math.min(100, (100 * part) / all))}%`;
 const tally = (total, lately, all, tone) => [amount(total, tone), lately > 0 && h("small", {}, `${percent(lately, all)} of recent calls`)];
 
 // Each column has a heading, the value to sort by, and the content of a cell.
+/** @type {[title: string, sortValue: (method: any) => any, cell: (method: any) => any][]} */
 const columns = [
   ["Kind", (m) => m.kind, (m) => name(m.kind)],
   ["Method", (m) => m.method, (m) => [h("strong", {}, name(methodTitle(m.method, m.type))), tag(m.source === "task" ? tasks[m.type] : sources[m.source])]],
@@ -134,7 +135,7 @@ function order() {
 
 // sortable returns a column that the user can sort by. The second click reverses the order, and the
 // third click restores the default.
-function sortable([title], i, show) {
+function sortable(title, i, show) {
   const here = chosen.column === title;
   const number = i >= 2;
   return { title, number, sorted: here && (number === chosen.reversed ? "ascending" : "descending"), sort: () => {
@@ -162,7 +163,7 @@ export function kinds({ methods = [], indexes = [] }, declared, show) {
     all.length === 0 ? noCard() : h("section", {}, cardTitle("Methods", names.length > 1 && names.map(toggle)),
       rows.length === 0 ? h("p", { class: "dim" }, "This kind has had no calls.") :
       table("methods", `Calls/s covers the last few seconds, and times cover about the last minute.${chosen.column ? "" : " The most failing and then the slowest methods come first."}`,
-        columns.map((column, i) => sortable(column, i, show)),
+        columns.map(([title], i) => sortable(title, i, show)),
         steady("methods", rows.slice(0, shown), ({ kind, method, source }) => `${kind}/${method}/${source}`, `${chosen.column}/${chosen.reversed}`)
           .map((m) => columns.map(([, , cell]) => cell(m)))),
       rows.length > shown && h("p", {}, `Showing the first ${shown} of ${plural(rows.length, "row")}.`)),

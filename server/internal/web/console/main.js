@@ -3,7 +3,7 @@ import * as access from "./access.js";
 import * as actions from "./actions.js";
 import { activity, call, isDenied, signOut, signedIn } from "./api.js";
 import { draw } from "./charts.js";
-import { h, patch } from "./dom.js";
+import { closest, h, patch, submitted } from "./dom.js";
 import { dateText, hashOf, name } from "./format.js";
 import { directory, grains, successor } from "./grains.js";
 import * as past from "./history.js";
@@ -28,6 +28,7 @@ const headerEvery = 30000;
 const verdictsLast = 8000;
 
 const [view, away, sign, user] = ["view", "away", "sign", "user"].map((id) => document.getElementById(id));
+const searchForm = document.forms.namedItem("search");
 
 // These views show stored data. All others show the activity report, which needs the right operate.
 const dataPaths = ["/key", "/keys", "/grains", "/history", "/messages", "/workflows", "/queues"];
@@ -92,7 +93,7 @@ function show() {
 
   // A view may have an element with the attribute data-start, which has what the link was about.
   const start = hasArrived && document.activeElement === view && view.querySelector("[data-start]");
-  if (!start) return;
+  if (!(start instanceof HTMLElement)) return;
   hasArrived = false;
   start.focus();
   if (start.matches("section")) start.scrollIntoView();
@@ -149,13 +150,13 @@ function frame(path, of, listed, { value: report }) {
   };
   const list = typeIn(of, declared) === "grain" ? "#/keys" : `#/${typeIn(of, declared)}s`;
   const here = ["/key", "/grains", "/history"].includes(path) ? list : `#${path}`;
-  for (const link of document.querySelectorAll("nav a")) {
+  for (const link of document.querySelector("nav").querySelectorAll("a")) {
     link.ariaCurrent = link.hash === here ? "page" : null;
     link.hidden = link.hash !== here && applies[link.hash] === false;
   }
   patch(user, caller?.user && [h("small", {}, "Signed in as "), name(caller.user)]);
   sign.textContent = signedIn() ? "Sign out" : "Sign in";
-  sign.parentNode.hidden = !signedIn() && !caller && !isDenied(listed.error);
+  sign.parentElement.hidden = !signedIn() && !caller && !isDenied(listed.error);
 
   const outage = queries.outage();
   patch(away, outage && [
@@ -196,16 +197,13 @@ function go(hash) {
   location.hash = hash;
 }
 
-addEventListener("click", ({ target }) => target.closest("a[href^='#']")?.hash === location.hash && go(location.hash));
+addEventListener("click", (event) => closest(event, "a[href^='#']")?.hash === location.hash && go(location.hash));
 
-document.getElementById("search").addEventListener("submit", (event) => {
-  event.preventDefault();
-  go(`#/keys?${new URLSearchParams({ text: new FormData(event.target).get("text").trim() })}`);
-});
+searchForm.addEventListener("submit", submitted((form) => go(`#/keys?${new URLSearchParams({ text: form.get("text").trim() })}`)));
 
 addEventListener("keyup", (event) => {
-  if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.closest("input, select, textarea, dialog")) return;
-  document.querySelector("#search input").focus();
+  if (event.key !== "/" || event.ctrlKey || event.metaKey || closest(event, "input, select, textarea, dialog")) return;
+  searchForm.querySelector("input").focus();
 });
 
 // forgetData leaves nothing of what the previous user has seen or typed.
@@ -214,7 +212,7 @@ function forgetData() {
   search.forget();
   keys.forgetDraft();
   keys.forgetCall();
-  document.getElementById("search").reset();
+  searchForm.reset();
   view.replaceChildren();
 }
 

@@ -143,6 +143,7 @@ async function repair(action, find, scope, show) {
     report("");
   };
   report("Counting …");
+  /** @type {{ messages?: any[], error?: Error }} */
   const found = await Promise.resolve(find()).then((messages) => ({ messages }), (error) => ({ error }));
   report("");
   if (location.hash !== own.address) return;

@@ -21,7 +21,7 @@ const field = (label, of, show, properties) => h("p", {}, h("label", {}, label, 
 export function nodes({ status, nodes: activities, asked, isCurrent }, show) {
   const many = status.nodes.length > shown;
   const listed = !many ? status.nodes :
-    status.nodes.filter(({ node }) => node.includes(sought.node)).sort((a, b) => (a.state === "ready") - (b.state === "ready")).slice(0, shown);
+    status.nodes.filter(({ node }) => node.includes(sought.node)).sort((a, b) => Number(a.state === "ready") - Number(b.state === "ready")).slice(0, shown);
   const ordered = steady("nodes", listed, ({ node }) => node);
   const isWhole = status.nodes.every(({ state }) => state !== "unreachable");
   const hasConsul = !status.nodes.every(({ state, lacksConsul }) => lacksConsul || state === "unreachable");

@@ -54,15 +54,15 @@ function link({ alert, kind, key }, declared) {
 }
 
 // finding shows a problem. The remedy of a warning is folded away, so that warnings leave room for the application.
-function finding({ urgent, nodes, what, remedy, ...subject }, declared, inCluster) {
+function finding({ urgent, nodes, what, remedy, alert, kind, key }, declared, inCluster) {
   const about = nodes.slice(0, 3).map((node, i) => [i ? ", " : "", name(node)]);
   if (nodes.length > 3) about.push(` and ${nodes.length - 3} more`);
-  const text = subject.key ? what : translated(what, declared);
+  const text = key ? what : translated(what, declared);
   const title = inCluster && nodes.length > 0 ? [name(sentence(text)), " ", h("span", { class: "dim" }, nodes.length > 1 ? "Nodes " : "Node ", about)] : name(sentence(text));
   return h("li", {},
     urgent ? badge("bad", "Urgent") : badge("warn", "Warning"),
     urgent ? h("div", {}, h("strong", {}, title), h("p", {}, remedy)) : h("details", {}, h("summary", {}, title), h("p", {}, remedy)),
-    link(subject, declared));
+    link({ alert, kind, key }, declared));
 }
 
 function summary(status) {

@@ -5,6 +5,7 @@ import { h, submitted } from "./dom.js";
 import { count, errorText, name } from "./format.js";
 
 // heading returns the top of a view. trail has the links to the views above it.
+/** @type {(title: any, parts?: { trail?: any[], status?: any, note?: any, actions?: any }) => HTMLElement} */
 export const heading = (title, { trail = [], status, note, actions } = {}) =>
   h("div", { class: "heading" },
     h("div", {},

@@ -16,6 +16,7 @@ const entries = new Map();
 // the value. read gets an AbortSignal and a function that shows a part of the first value, and show is called after each result.
 // The option every replaces the pause between two reads, and timeout limits one read. A denied query is not repeated,
 // unless it has the option awaitsRights, and the node knows the user.
+/** @type {(id: any, read: Function, show: Function, options?: { every?: number, timeout?: number, awaitsRights?: boolean }) => any} */
 export function polled(id, read, show, { every, timeout = 60000, awaitsRights } = {}) {
   const key = JSON.stringify(id);
   if (!entries.has(key)) entries.set(key, { result: {}, ended: -Infinity, took: 0 });

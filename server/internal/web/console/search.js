@@ -10,6 +10,7 @@ const largestPage = 5000;
 class Latest {
   #request; // as JSON
   #controller;
+  /** @type {any} */
   state = {};
 
   // want starts a request, unless it is the latest one. read yields ever more complete results.

@@ -10,6 +10,7 @@ const shown = 50; // operations on a page
 const mostTicks = 5;
 
 // The units of the axis, with their lengths in milliseconds and the usual distances between ticks.
+/** @type {[string, number, number[]][]} */
 const units = [
   ["ms", 1, [1, 2, 5, 10, 20, 50, 100, 200]],
   ["s", 1000, [0.5, 1, 2, 5, 10, 15, 30]],
