@@ -6,6 +6,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // A failed call counts where its caller gets the error: in the server, or in [Embedded]. The attempts within Quern do not count.
@@ -24,7 +25,7 @@ type Embedded struct{ *Node }
 func (e Embedded) Invoke(ctx context.Context, op *handles.Operation) error {
 	err := e.Node.Invoke(ctx, op)
 	if err != nil {
-		e.countError(op.Method, err)
+		e.countError(op, err)
 	}
 	return err
 }
@@ -34,13 +35,18 @@ func (e Embedded) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 	e.Node.InvokeAll(ctx, ops)
 	for _, op := range ops {
 		if op.Err != nil {
-			e.countError(op.Method, op.Err)
+			e.countError(op, op.Err)
 		}
 	}
 }
 
-func (e Embedded) countError(m *handles.Method, err error) {
-	if why, ok := errors.AsType[*failure.Error](err); ok {
-		e.countFailure(m, why.Reason)
+func (e Embedded) countError(op *handles.Operation, err error) {
+	why, ok := errors.AsType[*failure.Error](err)
+	switch {
+	case !ok:
+	case why.Reason == failure.DeadlineExceeded && invoke.IsSlow(op.Method, op.Request, e.waits()): // only a call that may wait is expected to reach its deadline
+		e.countFailure(invoke.GrainWrite, why.Reason)
+	default:
+		e.countFailure(op.Method, why.Reason)
 	}
 }

@@ -216,7 +216,9 @@ func (f *Facts) slownessRemedy(usual string) string {
 
 // unexplained has the reasons of failed calls that need a finding of their own. For a reason such as MOVING or READ_ONLY,
 // another finding names the cause, and ends with it.
-var unexplained = []failure.Reason{failure.HandlerFailed, failure.Internal, failure.OutcomeUnknown, failure.Overloaded, failure.StoreUnavailable}
+var unexplained = []failure.Reason{
+	failure.DeadlineExceeded, failure.HandlerFailed, failure.Internal, failure.OutcomeUnknown, failure.Overloaded, failure.StoreUnavailable,
+}
 
 // activityFindings returns the problems that show in a node's activity over the last hour.
 func (f *Facts) activityFindings() (found findings) {
@@ -235,7 +237,10 @@ func (f *Facts) activityFindings() (found findings) {
 	}
 	for _, reason := range unexplained {
 		if rate := float64(failed[reason.String()]) / seconds; rate > problem.CallsFail.Limit {
-			found.add(problem.CallsFail, "%.0f calls per second fail with %s", rate, reason.String())
+			one := found.add(problem.CallsFail, "%s with %s", counted(int(math.Round(rate)), "1 call per second fails", "%d calls per second fail"), reason.String())
+			if reason == failure.DeadlineExceeded { // the log has nothing about those
+				one.Remedy = "The callers give up before their replies are ready. Look for a slow method, slow commits or a lack of CPU, or give the callers more time."
+			}
 		}
 	}
 	if slow := actors.Quantile(commits, 0.99); slow > problem.CommitsSlow.Limit && !f.Store.throttles() {

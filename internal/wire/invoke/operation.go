@@ -117,6 +117,16 @@ func (o *Operation) MayWait() bool {
 	return ok && q.GetWait().AsDuration() > 0
 }
 
+// IsSlow reports whether a request has the method GrainWriteSlow only because its handler is slow. waits names the
+// methods that may wait for a change of their grain, and is nil if there are none.
+func IsSlow(m *Method, request proto.Message, waits func(kind, method string) bool) bool {
+	q, ok := request.(interface {
+		GetKind() string
+		GetMethod() string
+	})
+	return m == GrainWriteSlow && ok && (waits == nil || !waits(q.GetKind(), q.GetMethod()))
+}
+
 // Session is an operation's position in a client's session on a shard. The design follows RIFL (Lee et
 // al., "Implementing Linearizability at Large Scale and Low Latency", SOSP 2015).
 type Session struct {

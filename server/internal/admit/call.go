@@ -176,7 +176,28 @@ func (e *Endpoint) Run(ctx context.Context, request proto.Message, origin *handl
 	if e.control.Access != nil {
 		err = WhyEnded(ctx, err)
 	}
-	return e.Refuse(ctx, e.control.Failure(ctx, e.Method.Procedure, err))
+	why := e.control.Failure(ctx, e.Method.Procedure, err)
+	isSlow := invoke.IsSlow(e.Method, request, e.control.Waits)
+	if why.Reason == failure.Canceled && isOperation && (isSlow || !e.Method.Waits) && hasTimedOut(ctx, begin) {
+		why = failure.Wrap(err, failure.DeadlineExceeded, "the caller stopped waiting before the reply was ready")
+	}
+	if why.Reason == failure.DeadlineExceeded && isSlow { // Refuse takes it for a call that is expected to reach its deadline
+		e.control.ReportFailure(invoke.GrainWrite, why.Reason)
+	}
+	return e.Refuse(ctx, why)
+}
+
+// longWait is the time after which a caller that leaves without having sent a deadline is taken to have timed out.
+const longWait = time.Second
+
+// hasTimedOut reports whether a call's caller has left because it has waited too long. A gRPC client cancels a call at
+// its own deadline, which is a little earlier than the node's, and an HTTP client only closes the connection.
+func hasTimedOut(ctx context.Context, begin time.Time) bool {
+	waited := time.Since(begin)
+	if deadline, ok := ctx.Deadline(); ok {
+		return ctx.Err() != nil && time.Until(deadline) < waited/4
+	}
+	return ctx.Err() != nil && waited >= longWait
 }
 
 // recovering runs w unless ctx has already ended. It turns a panic into an error, because a bug

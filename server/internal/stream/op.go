@@ -284,6 +284,24 @@ func (s *stream) countFailed(of *Method, hops uint32, reason failure.Reason) {
 	}
 }
 
+// cancelLead is how long before a call's deadline the cancellation can arrive that its client has sent at that deadline.
+const cancelLead = 20 * time.Millisecond
+
+// reportTimeout reports the missed deadlines that countFailed does not: that of a call which has succeeded after its
+// client has stopped waiting, and that of a slow handler, which travels like a call that may wait. e is nil after a success.
+func (o *operation) reportTimeout(e *failure.Error) {
+	control, left := o.stream.service.control, time.Until(o.deadline)
+	missed := e == nil && left < 0
+	switch {
+	case !o.waits && missed:
+		control.ReportFailure(o.spec.method, failure.DeadlineExceeded)
+	case o.waits && invoke.IsSlow(o.spec.method, o.op.Request, control.Waits):
+		if missed || (e != nil && left < cancelLead && (e.Reason == failure.DeadlineExceeded || e.Reason == failure.Canceled)) {
+			control.ReportFailure(invoke.GrainWrite, failure.DeadlineExceeded)
+		}
+	}
+}
+
 // answer appends the operation's reply or error to the stream's buffers.
 func (o *operation) answer(err error) {
 	s := o.stream
@@ -297,6 +315,9 @@ func (o *operation) answer(err error) {
 		e = s.failure(err)
 		s.countFailed(o.spec, o.passage.Hops, e.Reason)
 		succeeded = nil
+	}
+	if !o.deadline.IsZero() && o.passage.Hops == 0 {
+		o.reportTimeout(e)
 	}
 	if audit := s.auditOf(o.spec, o.op.Request); audit != nil {
 		o.audit(audit, e)
