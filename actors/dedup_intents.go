@@ -8,7 +8,9 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/internal/wire/op"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // Before a slow handler or a task makes a write that later runs must repeat, it stores that intent with its own grain;
@@ -29,13 +31,13 @@ type intentLog struct {
 	committing atomic.Int32
 
 	mu      sync.Mutex // guards the two fields below
-	writes  int        // the number of calls of Write
+	writes  uint32     // the number of calls of Write
 	durable int        // the store is known to have so many bytes of the latest text
 
 	// Only the shard's turn may use the fields below.
 	id      string
-	pages   int // the store may have so many pages
-	applied int // the number of the latest Write that has had its turn
+	pages   int    // the store may have so many pages
+	applied uint32 // the number of the latest Write that has had its turn
 }
 
 // init prepares the log of a run at a grain.
@@ -58,25 +60,19 @@ func (l *intentLog) IsWaived(method string) bool {
 
 // Read implements kind.IntentLog.
 func (l *intentLog) Read(ctx context.Context, id string) ([]byte, error) {
-	w := &intentRead{log: l, id: id, done: make(chan error, 1)}
-	l.activation.owner.submitWork(l.kindIndex, l.key, w, w)
-	if err := l.await(ctx, w.done); err != nil {
-		return nil, err
-	}
-	return w.text, nil
+	return l.access(ctx, &quernv1.IntentAccess{Id: id})
 }
 
 // Write implements kind.IntentLog.
 func (l *intentLog) Write(ctx context.Context, id, keptFor string, text []byte, unchanged int) error {
-	w := &intentWrite{log: l, id: id, keptFor: keptFor, text: text, done: make(chan error, 1)}
 	l.mu.Lock()
 	l.writes++
 	l.durable = min(l.durable, unchanged)
-	w.number, w.from = l.writes, l.durable
+	number, first := l.writes, l.durable/record.IntentPageBytes
 	l.mu.Unlock()
 
-	l.activation.owner.submitWork(l.kindIndex, l.key, w, w)
-	switch err := l.await(ctx, w.done); {
+	change := &quernv1.IntentAccess{Id: id, Number: number, KeptFor: keptFor, FirstPage: uint32(first), Text: text[first*record.IntentPageBytes:]}
+	switch _, err := l.access(ctx, change); {
 	case errors.Is(err, errIntentsCanceled):
 		return nil
 	case err != nil:
@@ -84,22 +80,67 @@ func (l *intentLog) Write(ctx context.Context, id, keptFor string, text []byte, 
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if w.number == l.writes {
+	if number == l.writes {
 		l.durable = len(text)
 	}
 	return nil
 }
 
-// await waits for the result of a work.
-func (l *intentLog) await(ctx context.Context, done <-chan error) error {
+// access reads or changes the log. For an attempt, it follows the shard to its next owner.
+func (l *intentLog) access(ctx context.Context, in *quernv1.IntentAccess) (text []byte, err error) {
+	a := l.attempt
+	if a == nil {
+		return l.accessHere(ctx, in)
+	}
+	for a.away.Load() == nil {
+		text, err = l.accessHere(ctx, in)
+		switch {
+		case err == nil:
+			return text, nil
+		case a.away.Load() != nil:
+		case !a.hasRunner || !errors.Is(err, failure.Moving) || !wake.After(firstReportRetry, ctx.Done()): // a shard may refuse calls before it leaves
+			return nil, l.explainToAttempt(err)
+		}
+	}
+	if text, err = a.away.Load().accessLog(ctx, in); err != nil {
+		return nil, l.explainToAttempt(err)
+	}
+	return text, nil
+}
+
+// accessHere is like access for the activation to which the log belongs.
+func (l *intentLog) accessHere(ctx context.Context, in *quernv1.IntentAccess) ([]byte, error) {
+	s, done := l.activation.owner, make(chan error, 1)
+	if in.GetNumber() != 0 {
+		w := &intentWrite{log: l, change: in, done: done}
+		s.submitWork(l.kindIndex, l.key, w, w)
+		return nil, awaitIntents(ctx, done)
+	}
+	w := &intentRead{log: l, id: in.GetId(), done: done}
+	s.submitWork(l.kindIndex, l.key, w, w)
+	if err := awaitIntents(ctx, done); err != nil {
+		return nil, err
+	}
+	return w.text, nil
+}
+
+// awaitIntents waits for the result of a work.
+func awaitIntents(ctx context.Context, done <-chan error) error {
 	select {
 	case err := <-done:
-		if err != nil && l.attempt != nil {
-			return l.explainToAttempt(err)
-		}
 		return err
 	case <-ctx.Done():
 		return op.GaveUp(ctx)
+	}
+}
+
+// extent returns the log's ID, and the number of pages that the store may have. Only a turn may call it.
+func (l *intentLog) extent() (id string, pages int) { return l.id, l.pages }
+
+// noteExtent records that the store may have so many pages. Only a turn may call it.
+func (l *intentLog) noteExtent(id string, pages int) {
+	if pages > l.pages {
+		l.id, l.pages = id, pages
 	}
 }
 
@@ -193,7 +234,7 @@ func (w *intentRead) turn(s *shard, _ *grain, c *call) {
 		c.complete(nil)
 		return
 	}
-	w.log.id, w.log.pages = w.id, max(w.log.pages, intentPages(w.text))
+	w.log.noteExtent(w.id, intentPages(w.text))
 	s.gate.answer(g, 0, c, nil)
 }
 
@@ -204,13 +245,10 @@ func intentPages(text []byte) int {
 
 // intentWrite is the work that stores a log.
 type intentWrite struct {
-	log         *intentLog
-	id, keptFor string
-	text        []byte
-	from        int // the store has the earlier bytes
-	number      int
-	done        chan error
-	counted     bool // in log.committing
+	log     *intentLog
+	change  *quernv1.IntentAccess
+	done    chan error
+	counted bool // in log.committing
 }
 
 func (w *intentWrite) needs() needs { return w.log.needs() }
@@ -229,7 +267,7 @@ func (w *intentWrite) turn(s *shard, _ *grain, c *call) {
 		c.complete(err)
 		return
 	}
-	if w.number < l.applied { // its caller has given up, and has written again
+	if w.change.GetNumber() < l.applied { // its caller has given up, and has written again
 		c.complete(errRunReplaced)
 		return
 	}
@@ -238,24 +276,26 @@ func (w *intentWrite) turn(s *shard, _ *grain, c *call) {
 		g.extras().loadWaiters.add(&s.waiting, c)
 		return
 	}
-	pages := intentPages(w.text)
-	l.id, l.applied = w.id, w.number
-	l.pages = max(l.pages, pages)
-	for i := w.from / record.IntentPageBytes; i < pages; i++ {
-		page := w.text[i*record.IntentPageBytes : min(len(w.text), (i+1)*record.IntentPageBytes)]
-		encoded, err := record.EncodeIntentPage(page, s.now(), w.keptFor)
+	id, text, first := w.change.GetId(), w.change.GetText(), int(w.change.GetFirstPage())
+	pages := first + intentPages(text)
+	l.applied = w.change.GetNumber()
+	l.noteExtent(id, pages)
+	for i := first; i < pages; i++ {
+		start := (i - first) * record.IntentPageBytes
+		page := text[start:min(len(text), start+record.IntentPageBytes)]
+		encoded, err := record.EncodeIntentPage(page, s.now(), w.change.GetKeptFor())
 		if err != nil {
 			c.complete(failure.Wrap(err, failure.Internal, "cannot encode the record of the handler's writes"))
 			return
 		}
-		s.dedup.store(s.dedup.overwritten(g, record.IntentPageID(w.id, i)), encoded, s.now())
+		s.dedup.store(s.dedup.overwritten(g, record.IntentPageID(id, i)), encoded, s.now())
 	}
 	end := l.pages
-	if len(w.text)%record.IntentPageBytes == 0 { // a page of an expired log must not continue this one
+	if len(text)%record.IntentPageBytes == 0 { // a page of an expired log must not continue this one
 		end = max(end, pages+1)
 	}
 	for i := pages; i < end; i++ {
-		s.dedup.remove(g, record.IntentPageID(w.id, i))
+		s.dedup.remove(g, record.IntentPageID(id, i))
 	}
 	if l.slow != nil {
 		s.gate.noteUnrepeatable() // a broken joint would restart the handler

@@ -36,6 +36,15 @@ func (r *Runtime) mayStoreParcels() bool {
 // does not.
 func (r *Runtime) fencesAllWrites() bool { return r.cfg.Carrier == nil || storage.IsUpgraded(r.store) }
 
+// runner returns the TaskRecord.runner of an attempt that begins now, which must not be changed. It is nil unless any
+// next owner of a shard can adopt attempts. Release 0.10.0 cannot.
+func (r *Runtime) runner() []byte {
+	if r.cfg.Runners == nil || !storage.IsUpgraded(r.store) {
+		return nil
+	}
+	return r.cfg.Incarnation[:]
+}
+
 // noteVersion records the time if the store is not upgraded.
 func (r *Runtime) noteVersion() {
 	if !storage.IsUpgraded(r.store) {

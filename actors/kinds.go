@@ -148,11 +148,6 @@ func (t kindTable) needsSlots() bool {
 	return slices.ContainsFunc(t, func(k kindInfo) bool { return k.tasks || k.slow })
 }
 
-// hasTasks reports whether any kind has tasks.
-func (t kindTable) hasTasks() bool {
-	return slices.ContainsFunc(t, func(k kindInfo) bool { return k.tasks })
-}
-
 // gathers reports whether the kind is a Gatherer, whose commands consist of independent steps.
 func (t kindTable) gathers(index int) bool {
 	_, ok := t[index].composer.(Gatherer)

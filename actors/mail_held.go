@@ -153,12 +153,12 @@ func (ml *mail) notePass(g *grain, msg *message) {
 }
 
 // spreadOut lengthens the delay for which a slow handler or a task has asked, if it waits in a crowd for another grain's limit.
-func (ml *mail) spreadOut(run *kind.SlowRun, e *failure.Error) *failure.Error {
+func (r *Runtime) spreadOut(run *kind.SlowRun, e *failure.Error, now int64) *failure.Error {
 	limit, ok := run.PutOffBy()
 	if !ok {
 		return e
 	}
-	return e.After(ml.shard.rt.mail.crowds.Delay(limit, ml.shard.now(), e.RetryAfter))
+	return e.After(r.mail.crowds.Delay(limit, now, e.RetryAfter))
 }
 
 // noteRefusal counts a try of the crowd, which may then rest until the given time.

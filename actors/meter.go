@@ -194,13 +194,12 @@ func (m *turnMeter) failSlow(r *slowCall, err error) {
 
 // attemptEnded counts an attempt of a task, unless the attempt was interrupted. Attempts are always
 // timed, because each of them costs several commits.
-func (m *turnMeter) attemptEnded(a *taskAttempt) {
+func (m *turnMeter) attemptEnded(a *taskAttempt, err error) {
 	rt := m.shard.rt
 	of := rt.methods.Attempts(a.kindIndex, a.name)
-	if of == nil || a.err == kind.ErrInterrupted || (a.err != nil && rt.stopsTasks()) { //nolint:errorlint // tasks return it bare
+	if of == nil || err == kind.ErrInterrupted || (err != nil && rt.stopsTasks()) { //nolint:errorlint // tasks return it bare
 		return
 	}
-	err := a.err
 	if asksForLater(err) {
 		err = nil
 	}

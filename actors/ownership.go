@@ -93,6 +93,9 @@ func (o *ownership) leased() bool                 { return o.term != nil }
 func (o *ownership) leaseTerm() *epochs.LeaseTerm { return o.term }
 func (o *ownership) stopping() bool               { return o.shutDownDone != nil }
 
+// isHandingOver reports whether the activation is ending because the shard has been drained for its next owner.
+func (o *ownership) isHandingOver() bool { return o.refusal == errMoving }
+
 // enter changes the phase, and tells other goroutines. The number of owned shards determines each
 // shard's share of the budget.
 func (o *ownership) enter(p phase) {

@@ -2,6 +2,7 @@ package actors
 
 import (
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -21,6 +22,8 @@ import (
 // the attempt's number before the attempt runs, so no number is used twice. A cancellation ends the
 // attempt's context only when no rollback can undo it. A result stays in memory until it is stored,
 // so a refused commit does not make the task run again.
+//
+// In a cluster, an attempt goes on when its shard moves; see tasks_away.go.
 
 const (
 	// taskRetry is the delay, in milliseconds, before a shard repeats a transition of a task that failed
@@ -43,6 +46,8 @@ type tasks struct {
 	// commit in flight.
 	// Invariant: committing is empty unless a commit is in flight.
 	changed, committing []taskTransition
+	// strays has the remote attempts whose tasks have been canceled, or were until a rollback.
+	strays []*taskAttempt
 	// loading is the number of attempts in the stage attemptLoading.
 	loading int
 	// pinned has the sizes of the large grains that attempts keep in memory, and pinnedBytes is their sum.
@@ -55,8 +60,7 @@ type tasks struct {
 	// fields.
 	next    atomic.Int64
 	awaited atomic.Bool
-	// Runtime.HoldTasks sets the grace period, and reads the count, which is the length of the map attempts.
-	grace taskpool.Grace
+	// count is the length of the map attempts, for Runtime.EndTasks.
 	count atomic.Int32
 }
 
@@ -77,7 +81,7 @@ type stepKind uint8
 const (
 	stepClaim stepKind = iota
 	stepCancel
-	stepHalt // like stepCancel, but the attempt still reports its end
+	stepHalt // like stepCancel, but the shard keeps the attempt until it has ended
 	stepFinish
 )
 
@@ -168,58 +172,86 @@ func (ts *tasks) undo(transition taskTransition) {
 	ts.sweepAt(ts.shard.now() + taskRetry)
 }
 
-// reset cancels all attempts. The next activation finds their tasks in the queue.
+// reset gives up all attempts. The next activation finds their tasks in the queue.
 func (ts *tasks) reset() {
 	for _, a := range ts.attempts {
-		ts.interrupt(a)
+		if a.mayLeave() {
+			ts.leave(a)
+		} else {
+			ts.interrupt(a)
+		}
 	}
 }
 
 // interrupt drops an attempt whose task will run again.
 func (ts *tasks) interrupt(a *taskAttempt) {
-	cause := errTaskMoving
-	if rt := ts.shard.rt; rt.stopsTasks() || rt.life.tasksEnd.Load() != nil {
-		cause = errTaskStopping
-	}
-	a.context.EndWith(cause)
+	a.context.EndWith(ts.interruptionCause())
 	ts.proof.interrupted = true
 	ts.forget(a)
+}
+
+func (ts *tasks) interruptionCause() error {
+	if rt := ts.shard.rt; rt.stopsTasks() || rt.life.tasksEnd.Load() != nil {
+		return errTaskStopping
+	}
+	return errTaskMoving
 }
 
 // current reports whether the shard still knows an attempt.
 func (ts *tasks) current(a *taskAttempt) bool { return ts.attempts[a.run.Ticket] == a }
 
-// forget drops an attempt, and cancels its context if it is still running.
-func (ts *tasks) forget(a *taskAttempt) {
-	if !ts.current(a) {
-		return
+// list makes an attempt current.
+func (ts *tasks) list(a *taskAttempt) {
+	if ts.attempts == nil {
+		ts.attempts = make(map[uint64]*taskAttempt)
 	}
+	ts.attempts[a.run.Ticket] = a
+	ts.count.Add(1)
+}
+
+// unlist reverses list, and frees what the shard holds for the attempt.
+func (ts *tasks) unlist(a *taskAttempt) {
 	delete(ts.attempts, a.run.Ticket)
 	ts.count.Add(-1)
 	a.mark.End()
-	a.slot.Free()
 	if a.stage == attemptLoading {
 		ts.loading--
 	} else {
 		ts.unpin(a.inbox)
 	}
 	ts.shard.needsFlush = true // a subqueue may be waiting for room
+	if len(ts.attempts) == 0 {
+		ts.next.Store(ts.queue.rescanAt)
+	}
+}
+
+// forget drops an attempt, and cancels its context if it is still running.
+func (ts *tasks) forget(a *taskAttempt) {
+	if !ts.current(a) {
+		return
+	}
+	ts.unlist(a)
+	if a.remote != nil {
+		ts.strays = slices.DeleteFunc(ts.strays, func(stray *taskAttempt) bool { return stray == a })
+		close(a.remote.ended)
+		return
+	}
+	a.slot.Free()
 	if a.stage == attemptRunning {
 		a.context.EndWith(errTaskCanceled) // has no effect after tasks.interrupt
 		time.AfterFunc(slowGrace, a.abandon)
 	} else {
 		a.releaseSlot(false)
 	}
-	if len(ts.attempts) == 0 {
-		ts.next.Store(ts.queue.rescanAt)
-	}
 }
 
 // cancel is called when a task is removed from its inbox. From then on, the grain rejects the
 // writes of the task's attempt.
 func (ts *tasks) cancel(g *grain, msg *message) {
-	switch a := ts.attempts[msg.GetTask().GetTicket()]; {
-	case a == nil, a.stage == attemptLoading, a.stage == attemptFinished:
+	switch a := ts.attemptOf(g, msg); {
+	case a == nil, a.stage == attemptFinished:
+	case a.remote != nil: // its runner has yet to learn of the cancellation
+		ts.halt(g, msg)
 	case !msg.stored: // the task was started after the last commit, so no rollback can bring it back
 		ts.forget(a)
 	default:
@@ -231,10 +263,11 @@ func (ts *tasks) cancel(g *grain, msg *message) {
 
 // halt is like cancel for a task that stays in its inbox until its attempt has ended. It returns false if there is no attempt.
 func (ts *tasks) halt(g *grain, msg *message) bool {
-	a := ts.attempts[msg.GetTask().GetTicket()]
-	if a == nil || a.stage == attemptLoading {
+	a := ts.attemptOf(g, msg)
+	if a == nil {
 		return false
 	}
+	ts.noteCanceled(a)
 	a.canceled = true
 	a.run.Locals.SetCanceled(true)
 	ts.note(taskTransition{a, g, stepHalt})
@@ -245,9 +278,9 @@ func (ts *tasks) halt(g *grain, msg *message) bool {
 func (ts *tasks) halted(a *taskAttempt) {
 	a.halted = true
 	switch {
-	case !ts.current(a):
+	case !ts.current(a), a.remote != nil:
 	case a.stage == attemptClaimed:
-		a.err = errTaskCanceled
+		a.end = interruption
 		ts.report(a)
 	case a.stage == attemptRunning:
 		a.context.EndWith(errTaskCanceled)
@@ -269,8 +302,7 @@ func (ts *tasks) running(ticket uint64) bool {
 }
 
 // checkCallers returns an error if a write comes, directly or through slow handlers, from an attempt
-// that is no longer current. It checks only the grain's own tasks. Such an attempt may be running on
-// a former owner of the shard.
+// that is no longer current. It checks only the grain's own tasks. The error may be errInboxUnread.
 func (ts *tasks) checkCallers(g *grain, c *call) error {
 	if c.finished { // the write was checked before its slow handler ran
 		return nil
@@ -279,8 +311,11 @@ func (ts *tasks) checkCallers(g *grain, c *call) error {
 		if by.GetAttempt() == 0 || !ts.shard.rt.runsAt(by, g) {
 			continue
 		}
-		a := ts.attempts[by.GetTask()]
-		if a == nil || a.run.Attempt != by.GetAttempt() || a.stage != attemptRunning || a.canceled {
+		a, err := ts.heardFrom(g, by.GetTask(), by.GetAttempt())
+		if err != nil {
+			return err
+		}
+		if a == nil || a.stage != attemptRunning || a.canceled {
 			return failure.New(failure.FencedToken, "attempt %d can no longer write to %s/%s: the task was canceled or the attempt was superseded", by.GetAttempt(), by.GetKind(), g.key)
 		}
 	}
@@ -292,7 +327,7 @@ func (ts *tasks) checkCallers(g *grain, c *call) error {
 // has ended.
 func (ts *tasks) stop() {
 	for _, a := range ts.attempts {
-		if a.stage == attemptClaimed || a.stage == attemptRunning {
+		if a.remote == nil && (a.stage == attemptClaimed || a.stage == attemptRunning) {
 			ts.interrupt(a)
 		}
 	}
@@ -307,7 +342,7 @@ func (r *Runtime) stopsTasks() bool {
 // mayStart reports whether an attempt may start now.
 func (ts *tasks) mayStart() bool {
 	s := ts.shard
-	return s.ownership.is(serving) && !s.rt.stopsTasks() && !s.mail.suspended() && !ts.grace.Active()
+	return s.ownership.is(serving) && !s.rt.stopsTasks() && !s.mail.suspended() && !s.rt.life.noAttempts.Load()
 }
 
 // pinnedFrom is the size of the grains whose attempts are limited by memory. The number of slots limits the others.
@@ -363,7 +398,7 @@ func (ts *tasks) nextDue() int64 { return ts.next.Load() }
 // due reports whether the sweeper must post tasks.sweep. Any goroutine may call it.
 func (ts *tasks) due() bool {
 	next := ts.next.Load()
-	return ts.grace.Lapsed() || (next != 0 && (next <= ts.shard.clock.seen() || ts.awaited.Swap(false)))
+	return next != 0 && (next <= ts.shard.clock.seen() || ts.awaited.Swap(false))
 }
 
 // sweep ends the contexts of the attempts that have timed out, abandons the attempts that ignore
@@ -373,7 +408,11 @@ func (ts *tasks) sweep() {
 	ts.rescanIfDue(now)
 	ts.next.Store(ts.queue.rescanAt)
 	for _, a := range ts.attempts {
-		if a.stage == attemptRunning {
+		switch {
+		case a.stage != attemptRunning:
+		case a.remote != nil:
+			ts.checkRunner(a, now)
+		default:
 			ts.checkDeadline(a, now)
 		}
 		if a.stage == attemptReturned {
@@ -391,7 +430,7 @@ func (ts *tasks) checkDeadline(a *taskAttempt, now int64) {
 		return
 	}
 	a.abandon()
-	a.stage, a.err = attemptReturned, a.timedOut("it ignored its context and was abandoned")
+	ts.setEnd(a, nil, a.ignoredContext())
 }
 
 // checkTimeout ends the context of an attempt that has timed out. The deadline is in the future afterwards.

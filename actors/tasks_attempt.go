@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/isolation/blocks"
 	"github.com/quern-io/quern/actors/internal/isolation/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/taskpool"
@@ -19,7 +20,8 @@ import (
 
 // taskAttempt is one run of a task, from the moment when it gets a slot until its result is durable.
 // Only the shard's turn may change the fields that are not atomic. The attempt's goroutine uses the
-// fields above the field stage, which do not change once it has started.
+// fields above the field stage, which do not change once it has started. A remote attempt has neither a slot
+// nor a context, and its run has only the key and the numbers.
 type taskAttempt struct {
 	activation *activation
 	kindIndex  int
@@ -34,12 +36,17 @@ type taskAttempt struct {
 	slot       taskpool.Slot
 	trace      *crashes.Trace // usually nil
 	wroteAt    atomic.Int64   // when a write last restarted the timeout, by the shard's clock, or 0
-	// result belongs to the attempt's goroutine.
+	hasRunner  bool           // the task's record names this process
+	remote     *remoteRun     // nil unless an earlier activation has started the attempt; see tasks_remote.go
+	// result belongs to the attempt's goroutine until that sets hasReturned. It then reads the field away, and
+	// tasks.leave does the opposite, so at least one of them passes the result on.
 	result struct {
 		reply    []byte
 		err      error
 		returned bool
 	}
+	hasReturned atomic.Bool
+	away        atomic.Pointer[awayAttempt]
 
 	stage attemptStage
 	// canceled is set by the turn that cancels the task. Once that turn is durable, the attempt is
@@ -57,8 +64,24 @@ type taskAttempt struct {
 	patience time.Duration // how long after since RunUntilIdle examines the attempt, or 0 if it no longer waits
 	launched time.Duration // when the attempt started, as an offset from clockOrigin, or 0
 	mark     crashes.RunMark
-	reply    []byte
-	err      error
+	end      attemptEnd // set from the stage attemptReturned on
+}
+
+// attemptEnd has all that the owner of a shard must know about an attempt that has ended.
+type attemptEnd struct {
+	reply []byte
+	err   error // a *failure.Error, unless the attempt has no result
+	// The first two fields are as in kind.TaskRun. An excused error uses up no attempt. For the last field, see kind.Task.
+	untried, unfinished, excused, supervised bool
+}
+
+// interruption is the end of an attempt that has been given up.
+var interruption = attemptEnd{err: kind.ErrInterrupted}
+
+// concludesWork reports whether the task's work is over, so that no later attempt needs the intent log.
+func (end *attemptEnd) concludesWork() bool {
+	e, failed := errors.AsType[*failure.Error](end.err)
+	return (end.err == nil || (failed && endsTask(e))) && !end.unfinished
 }
 
 type attemptStage uint8
@@ -86,11 +109,7 @@ func (ts *tasks) newAttempt(slotQueue *taskpool.SlotQueue, kindIndex int, key st
 	a.run.Key, a.run.Ticket = key, ticket
 	a.context.TellsCause = true
 	a.slot.Init(slotQueue)
-	if ts.attempts == nil {
-		ts.attempts = make(map[uint64]*taskAttempt)
-	}
-	ts.attempts[ticket] = a
-	ts.count.Add(1)
+	ts.list(a)
 	ts.loading++
 	return a
 }
@@ -119,8 +138,8 @@ func (a *taskAttempt) turn(s *shard, g *grain, c *call) {
 	ts := &s.tasks
 	ib := g.inbox()
 	switch msg := ib.queuedTask(a.run.Ticket); {
-	case !ts.current(a), a.canceled && msg == nil:
-	case a.slotQueue.Pool() == &s.rt.handlerSlots:
+	case !ts.current(a), a.canceled && !a.halted && msg == nil:
+	case a.remote == nil && a.slotQueue.Pool() == &s.rt.handlerSlots:
 		s.waits.useSlot(g, a)
 	case msg == nil:
 		if !g.is(dirty | committing) { // an earlier release may have canceled the task without deleting its entry
@@ -130,13 +149,11 @@ func (a *taskAttempt) turn(s *shard, g *grain, c *call) {
 	case a.stage == attemptReporting:
 		a.stage = attemptFinished
 		ts.note(taskTransition{a, g, stepFinish})
-		if a.launched != 0 {
-			s.meter.attemptEnded(a)
-		}
-		if e, _ := errors.AsType[*failure.Error](a.err); (a.err == nil || (e != nil && endsTask(e))) && !a.run.Unfinished.Load() {
+		if a.end.concludesWork() {
 			s.dedup.endIntents(g, &a.intents)
 		}
-		s.mail.endTaskAttempt(g, msg, &a.run, a.reply, a.err)
+		s.mail.endTaskAttempt(g, msg, &a.end)
+	case ts.adopt(g, msg, false) != nil: // an earlier attempt may still be running
 	case s.holds.cancels(g): // the transaction may already have been acknowledged
 		s.holds.await(g, c)
 		return
@@ -181,7 +198,9 @@ func (ts *tasks) claim(a *taskAttempt, g *grain, msg *message) {
 	run.Attempt = msg.GetTask().GetAttempt()
 	run.Cluster = record.HomeStore(msg.GetTask())
 	run.NewWork = msg.newWork
-	run.MayOmitKeys = s.rt.fencesAllWrites()
+	run.MayOmitKeys.Store(s.rt.fencesAllWrites())
+	run.Strays = ts.straysOf(a)
+	a.hasRunner = len(msg.GetTask().GetRunner()) > 0
 	a.startedAs = msg.GetTask().GetAtMostOnce()
 	run.AtMostOnce = a.startedAs != 0
 	run.Log = s.rt.log
@@ -222,6 +241,7 @@ func (a *taskAttempt) Work() {
 		if failed && returned && a.overran() {
 			err = a.timedOut(e.Message).After(e.RetryAfter)
 		}
+		a.result.err = err
 		a.context.Span.End(err)
 		a.context.End()
 		a.run.Locals.End()
@@ -230,6 +250,11 @@ func (a *taskAttempt) Work() {
 		}
 		a.releaseSlot(failed)
 		a.activation.owner.rt.taskSlots.Leave()
+		a.hasReturned.Store(true)
+		if away := a.away.Load(); away != nil {
+			away.returned()
+			return
+		}
 		a.activation.postAndHost(func() { a.activation.tasks.returned(a, reply, err) }, returned)
 	}()
 	if a.trace != nil {
@@ -291,6 +316,10 @@ func (a *taskAttempt) timedOut(detail string) *failure.Error {
 	return failure.New(failure.DeadlineExceeded, "attempt %d of the task %s did not finish within %v%s: %s", a.run.Attempt, a.name, a.timeout, since, detail)
 }
 
+func (a *taskAttempt) ignoredContext() error {
+	return a.timedOut("it ignored its context and was abandoned")
+}
+
 // panicked logs an attempt that panicked or ended its goroutine, and returns the attempt's error.
 func (a *taskAttempt) panicked(reason any) error {
 	if reason == nil {
@@ -307,9 +336,34 @@ func (a *taskAttempt) panicked(reason any) error {
 // dropped or abandoned.
 func (ts *tasks) returned(a *taskAttempt, reply []byte, err error) {
 	if ts.current(a) && a.stage == attemptRunning {
-		a.reply, a.err = reply, err
+		ts.setEnd(a, reply, err)
 		ts.report(a)
 	}
+}
+
+// setEnd records the result of a running attempt.
+func (ts *tasks) setEnd(a *taskAttempt, reply []byte, err error) {
+	a.stage, a.end = attemptReturned, a.conclude(reply, err, ts.shard.now())
+	ts.shard.meter.attemptEnded(a, err)
+}
+
+// conclude returns the end of an attempt that has the given result. Any goroutine may call it.
+func (a *taskAttempt) conclude(reply []byte, err error, now int64) attemptEnd {
+	run := &a.run
+	end := attemptEnd{reply: reply, err: err, untried: run.Untried.Load(), unfinished: run.Unfinished.Load(), supervised: a.task.Supervised()}
+	e, failed := errors.AsType[*failure.Error](err)
+	if !failed {
+		return end
+	}
+	if run.HasWritten() && !end.unfinished { // a library passes the error of its work on as it is
+		e = afterWrites(e)
+	}
+	if asksForLater(e) {
+		e = a.activation.owner.rt.spreadOut(&run.SlowRun, e, now)
+	}
+	end.err = e
+	end.excused = run.AtMostOnce || e.Reason == failure.StateTooNew || run.Excuses(e) || blocks.Quoted(e.Message)
+	return end
 }
 
 func (ts *tasks) report(a *taskAttempt) {

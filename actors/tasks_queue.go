@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/internal/sys/backoff"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -88,7 +89,7 @@ func (ts *tasks) enqueue(g *grain, msg *message) {
 	}
 	a := ts.newAttempt(slotQueue, kindIndex, g.key, msg.GetTask().GetTicket())
 	switch {
-	case ts.grace.Active(): // HoldTasks may have just counted the attempts without this one
+	case s.rt.life.noAttempts.Load(): // Runtime.EndTasks may have just counted the attempts without this one
 		ts.forget(a)
 	case !s.admission.decide(&admissionRequest{at: atTask, grain: g, message: msg}).admitted():
 		ts.queueTurn(a) // that turn asks again, with a call that can wait
@@ -157,10 +158,11 @@ func putLabel(f *commit.Buffer, ticket uint64, label record.TaskLabel) {
 	f.Add(start, middle, false)
 }
 
-// entryBytes returns the size of the records that encodeEntry writes for a new task.
+// entryBytes returns the size of the records that encodeEntry writes for a new task, and of the runner that a claim adds.
 func (ts *tasks) entryBytes(g *grain, msg *message) int {
 	rt, name := ts.shard.rt, g.kind.kind.Name()
 	size := storage.RecordOverhead + len(record.AppendTaskQueueValue(record.AppendTaskQueueKey(nil, 0), name, g.key))
+	size += (&storev1.TaskRecord{Runner: rt.runner()}).SizeVT()
 	if rt.taskSlots.HasSeveral(rt.catalog.StoredIndex(name)) {
 		size += storage.RecordOverhead + len(msg.label().Append(record.AppendTaskLabelKey(nil, 0)))
 	}

@@ -112,8 +112,8 @@ func (s *shard) needsHandler(g *grain, c *call) bool {
 		return false
 	}
 	err := s.tasks.checkCallers(g, c)
-	if err != nil { // not kept under the idempotency key, which a later attempt may use
-		s.gate.answer(g, 0, c, err)
+	if err != nil && !s.hasToWait(g, c, err, 0, false, false) {
+		s.gate.answer(g, 0, c, err) // not kept under the idempotency key, which a later attempt may use
 	}
 	return err == nil
 }

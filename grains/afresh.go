@@ -54,10 +54,10 @@ func (a afresh) Invoke(ctx context.Context, op *handles.Operation) error {
 }
 
 // needsNoKey reports whether a write through Afresh is as safe without an idempotency key. A node never resends a call without
-// a key that may have been applied. With a key it would, after the shard has moved or reloaded, but by then the grain
-// rejects the attempt. A handler that is slow or waits may be retried for other reasons.
+// a key that may have been applied. With a key it would, if its connection to the owner breaks, so an attempt whose shard
+// has moved uses keys. A handler that is slow or waits may be retried for other reasons.
 func (t *TaskTurn) needsNoKey(q *callRequest) bool {
-	if !t.attempt.MayOmitKeys || q.GetKey() != t.Key() || !t.machine.isNamed(q.of.kind) {
+	if !t.attempt.MayOmitKeys.Load() || q.GetKey() != t.Key() || !t.machine.isNamed(q.of.kind) {
 		return false
 	}
 	h := t.machine.find(q.of.name)

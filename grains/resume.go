@@ -110,6 +110,22 @@ func (t *TaskTurn) MarkSkipped() {
 	t.attempt.Untried.Store(true)
 }
 
+// AwaitStrays waits for the attempts that the task's grain had canceled when this one began, and that run on a former owner
+// of its shard. It returns once they have returned or been abandoned, their node is gone, or the shard moves again. It fails
+// only if t is done.
+//
+// Audience: libraries.
+func (t *TaskTurn) AwaitStrays() error {
+	for _, ended := range t.attempt.Strays {
+		select {
+		case <-ended:
+		case <-t.Done():
+			return t.Err()
+		}
+	}
+	return nil
+}
+
 // MarkUpgraded declares that the attempt's only write is a result of [WriteMethod.UpgradeCall], and that all other attempts
 // of its [Resumable] work make the same call in some version. They then all get the result of the one that was
 // applied, instead of ID_REUSED. Call MarkUpgraded before the write.

@@ -82,7 +82,6 @@ func newSheets(t *testing.T, cfg actors.Config, work func(t sheetRun, in int) er
 	t.Helper()
 	s := &sheets{store: durableStore(), cfg: cfg, work: work}
 	s.cfg.Store, s.cfg.Invoker = s.store, s
-	s.cfg.TaskGrace = -1
 	s.open(t)
 	return s
 }

@@ -24,7 +24,7 @@ import (
 // newFaultyProvider returns a provider whose store has hooks.
 func newFaultyProvider(t *testing.T, limit int) (*provider, *faultstore.Store) {
 	t.Helper()
-	p := newProvider(t, actors.Config{TaskLimit: limit, TaskGrace: -1})
+	p := newProvider(t, actors.Config{TaskLimit: limit})
 	p.stop()
 	store := faultstore.WrapAs(p.cfg.Store, true)
 	p.cfg.Store = store

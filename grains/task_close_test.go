@@ -7,7 +7,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
@@ -86,41 +85,4 @@ func TestCloseLetsTasksFinish(t *testing.T) {
 			}
 		})
 	}
-}
-
-// TestHoldOnTasksEnds checks that a move that does not happen cannot keep tasks from starting.
-func TestHoldOnTasksEnds(t *testing.T) {
-	t.Parallel()
-	bubble.Subtest(t, "the move is called off", func(t *testing.T) {
-		e := newErrands(t, actors.Config{}, nil)
-		if !e.rt.HoldTasks(0) {
-			t.Error("a shard without tasks is not ready")
-		}
-		e.run("k", "start")
-		e.wantAttemptBetween(1, 3*time.Second, 3*time.Second)
-	})
-	bubble.Subtest(t, "no grace", func(t *testing.T) {
-		e := newErrands(t, actors.Config{TaskGrace: -1}, nil)
-		e.run("k", "start")
-		e.wantAttempt(1)
-		if !e.rt.HoldTasks(0) {
-			t.Error("the move waits for the task")
-		}
-	})
-	bubble.Subtest(t, "the move keeps failing", func(t *testing.T) {
-		e := newErrands(t, actors.Config{}, nil)
-		e.run("k", "start")
-		e.wantAttempt(1)
-		e.rt.HoldTasks(0)
-		e.run("other", "start")
-		for second := range 23 {
-			if ready := e.rt.HoldTasks(0); ready != (second >= 20) {
-				t.Errorf("after %d s, HoldTasks returns %v", second, ready)
-			}
-			e.wantNoAttempt()
-			bubble.Pass(time.Second)
-		}
-		bubble.Pass(200 * time.Millisecond)
-		e.wantAttempt(1)
-	})
 }

@@ -97,7 +97,7 @@ func TestTasksPassThoseThatHang(t *testing.T) {
 		"after a restart": func(p *provider) { p.stop(); p.open(p.t) },
 	} {
 		bubble.Subtest(t, name, func(t *testing.T) {
-			p := newProvider(t, actors.Config{TaskLimit: 64, TaskGrace: -1})
+			p := newProvider(t, actors.Config{TaskLimit: 64})
 			p.start("calls", 20)
 			p.start("receipts", 5)
 			p.start("calls", 1)

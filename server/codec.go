@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/wire"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/stream"
 )
@@ -80,7 +81,8 @@ func (c grpcCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		return c.GRPCCodec.Unmarshal(data, v)
 	}
 	r.size = data.Len()
-	if r.size > c.limit {
+	_, isReport := r.into.(*quernv1.PeerServiceReportAttemptRequest) // a task's reply alone may reach the limit; see readMargin
+	if r.size > c.limit && !isReport {
 		r.refused = wire.Status(admit.TooLarge(c.limit)).Err()
 		return nil
 	}

@@ -19,7 +19,7 @@ import (
 // requests for shards that this node does not own.
 type Peer interface {
 	stream.Peer
-	// Offer, Copy, Highest, Deliver, Describe, PauseShards, Read, Maintain and Notices implement PeerService.
+	// Offer, Copy, Highest, Deliver, Describe, PauseShards, Read, Maintain, Notices and ReportAttempt implement PeerService.
 	Offer(ctx context.Context, in *quernv1.PeerServiceOfferRequest) (*quernv1.PeerServiceOfferResponse, error)
 	Copy(ctx context.Context, in *quernv1.PeerServiceCopyRequest) (*quernv1.PeerServiceCopyResponse, error)
 	Highest(ctx context.Context, in *quernv1.PeerServiceHighestRequest) (*quernv1.PeerServiceHighestResponse, error)
@@ -29,6 +29,7 @@ type Peer interface {
 	Read(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error)
 	Maintain(ctx context.Context, in *quernv1.PeerServiceMaintainRequest) (*quernv1.PeerServiceMaintainResponse, error)
 	Notices(ctx context.Context, in *quernv1.PeerServiceNoticesRequest) (*quernv1.PeerServiceNoticesResponse, error)
+	ReportAttempt(ctx context.Context, in *quernv1.PeerServiceReportAttemptRequest) (*quernv1.PeerServiceReportAttemptResponse, error)
 }
 
 // watchHops returns the number of nodes that have forwarded a watch.
@@ -56,6 +57,7 @@ var peerMethods = []binding{
 	peerMethod(quernv1.PeerService_Read_FullMethodName, Peer.Read),
 	peerMethod(quernv1.PeerService_Maintain_FullMethodName, Peer.Maintain),
 	peerMethod(quernv1.PeerService_Notices_FullMethodName, Peer.Notices),
+	peerMethod(quernv1.PeerService_ReportAttempt_FullMethodName, Peer.ReportAttempt),
 }
 
 // peerMethod returns the binding of a method that only nodes may call.

@@ -50,6 +50,10 @@ func (member) PauseShards(context.Context, *quernv1.PeerServicePauseShardsReques
 	return &quernv1.PeerServicePauseShardsResponse{}, nil
 }
 
+func (member) ReportAttempt(context.Context, *quernv1.PeerServiceReportAttemptRequest) (*quernv1.PeerServiceReportAttemptResponse, error) {
+	return &quernv1.PeerServiceReportAttemptResponse{}, nil
+}
+
 func (member) Maintain(context.Context, *quernv1.PeerServiceMaintainRequest) (*quernv1.PeerServiceMaintainResponse, error) {
 	return &quernv1.PeerServiceMaintainResponse{}, nil
 }

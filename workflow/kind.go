@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -198,7 +199,7 @@ func (e *engine) bindTask(name string, attempt attemptFunc) grains.Task[taskRequ
 	}
 	run := func(t *grains.TaskTurn, q taskRequest) (ending, error) {
 		if q.Strays != "" {
-			return ending{}, e.attempts.wait(t, q.Strays)
+			return ending{}, cmp.Or(t.AwaitStrays(), e.attempts.wait(t, q.Strays))
 		}
 		round := q.ID[:roundLength]
 		defer e.attempts.end(round, e.attempts.begin(round))

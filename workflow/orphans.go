@@ -13,7 +13,7 @@ import (
 // An orphan is an attempt that still runs although its operation has ended: it was interrupted, replaced by a Retry,
 // or abandoned after its timeout. It may yet have its effect. So a run waits for its orphans before it starts an
 // operation of an undo function, and before it ends if a parent may undo it. It waits in a task, which starts only
-// after the contexts of the interrupted attempts have ended.
+// after the contexts of the interrupted attempts have ended. The engine knows of those that run on a former owner of the shard.
 
 const (
 	orphansTask   = "workflow_strays" // of the task that waits

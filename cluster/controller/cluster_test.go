@@ -544,7 +544,7 @@ func (f *fakeShards) Drain(ctx context.Context, shard uint32, epoch uint64) erro
 	return nil
 }
 
-func (f *fakeShards) HoldTasks(uint32) bool { return true }
+func (f *fakeShards) EndTasks() bool { return true }
 
 func (f *fakeShards) Resume(shard uint32, _ uint64) {
 	f.mu.Lock()

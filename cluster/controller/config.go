@@ -175,9 +175,9 @@ type Shards interface {
 	// Stop stops a shard immediately. It does nothing if the shard is not being served under the
 	// given epoch.
 	Stop(shard uint32, epoch uint64)
-	// HoldTasks is called repeatedly while a shard is due to move, and reports whether the move may
-	// start. It returns false, for a limited time, while the shard's running tasks finish.
-	HoldTasks(shard uint32) (ready bool)
+	// EndTasks is called repeatedly while the node leaves, if it has shards that no other node can take. It returns
+	// false, for a limited time, while the running tasks finish.
+	EndTasks() (ended bool)
 	// Drain stops starting new operations, and returns once the operations in progress have been
 	// committed and replied to. The shard keeps all its state until Stop or Resume is called. If
 	// Drain fails, the shard continues to serve.

@@ -54,7 +54,7 @@ func (r *agentNode) Stop(shard uint32, _ uint64) {
 
 func (r *agentNode) Drain(context.Context, uint32, uint64) error { return nil }
 
-func (r *agentNode) HoldTasks(uint32) bool { return true }
+func (r *agentNode) EndTasks() bool { return true }
 
 func (r *agentNode) Resume(uint32, uint64) {}
 

@@ -40,7 +40,7 @@ const (
 	maxSetbacks     = 3
 	// drainTimeout bounds the drain of shards that no member can take.
 	drainTimeout = 20 * time.Second
-	// taskPoll is how often a shard whose move waits for tasks is checked.
+	// taskPoll is how often a leaving node that waits for tasks checks them.
 	taskPoll = 50 * time.Millisecond
 )
 
@@ -129,8 +129,9 @@ func (c *core) moveShards(ctx context.Context) {
 	}
 	m.pending = false
 	alone := m.leaving != nil && !c.othersReady()
-	busy := c.holdTasks(alone)
-	if len(busy) > 0 {
+	// A running task can report to the next owner of its shard, so only the shards that get none wait for their tasks.
+	awaitsTasks := m.leaving != nil && (alone || c.shardsConfirmed() > 0) && !c.ctl.cfg.Shards.EndTasks()
+	if awaitsTasks {
 		m.again(now + taskPoll)
 		if alone { // no other node would serve the remaining shards meanwhile
 			return
@@ -141,12 +142,12 @@ func (c *core) moveShards(ctx context.Context) {
 	members := make(map[cluster.Incarnation]cluster.Member)
 	for i, epoch := range c.serving {
 		shard := uint32(i)
-		if _, moves := m.inProgress[shard]; epoch == 0 || moves || busy[shard] || len(m.inProgress) >= wave {
+		if _, moves := m.inProgress[shard]; epoch == 0 || moves || len(m.inProgress) >= wave {
 			continue
 		}
 		to, ok := c.receiver(shard)
 		switch {
-		case c.confirmed[i] && m.leaving == nil:
+		case c.confirmed[i] && (m.leaving == nil || awaitsTasks):
 			continue // without a lease there is nothing to hand over; the next node to acquire the lock takes the shard
 		case c.confirmed[i]:
 			to = cluster.Member{}
@@ -187,26 +188,6 @@ func (c *core) drainLimit(batch []moving, urgent bool) time.Duration {
 		doublings = max(doublings, c.moves.setbacks[m.shard].times-1)
 	}
 	return max(drainTime, backoff.Delay(doublings, drainTime, min(4*drainTime, longest)))
-}
-
-// holdTasks returns the shards that are due to move, but have to wait for their tasks. It asks the
-// shards of all waves, so that their waits overlap.
-func (c *core) holdTasks(alone bool) map[uint32]bool {
-	busy := make(map[uint32]bool)
-	for i, epoch := range c.serving {
-		if epoch == 0 {
-			continue
-		}
-		shard := uint32(i)
-		_, due := c.receiver(shard)
-		if c.confirmed[i] || alone {
-			due = c.moves.leaving != nil
-		}
-		if due && !c.ctl.cfg.Shards.HoldTasks(shard) {
-			busy[shard] = true
-		}
-	}
-	return busy
 }
 
 // nextWave returns the number of moves that may be in progress now. If moves are going badly, a

@@ -346,6 +346,11 @@ func (n *node) PauseShards(context.Context, *quernv1.PeerServicePauseShardsReque
 	return &quernv1.PeerServicePauseShardsResponse{}, nil
 }
 
+// ReportAttempt implements server.Peer.
+func (n *node) ReportAttempt(context.Context, *quernv1.PeerServiceReportAttemptRequest) (*quernv1.PeerServiceReportAttemptResponse, error) {
+	return &quernv1.PeerServiceReportAttemptResponse{}, nil
+}
+
 // Maintain implements server.Peer.
 func (n *node) Maintain(context.Context, *quernv1.PeerServiceMaintainRequest) (*quernv1.PeerServiceMaintainResponse, error) {
 	return &quernv1.PeerServiceMaintainResponse{}, nil

@@ -206,6 +206,13 @@ func (r *SlowRun) Excuses(e *failure.Error) bool {
 	return quoted || r.omitted || r.barred != 0 || byOperator.In(e)
 }
 
+// HasMetOutage reports whether a call of the run has returned a retryable error or OUTCOME_UNKNOWN, other than a "not now".
+func (r *SlowRun) HasMetOutage() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.transientErr != nil && !r.transientErr.NotNow()
+}
+
 // HasWritten reports whether the run or an earlier one has written to a grain, or may have.
 func (r *SlowRun) HasWritten() bool {
 	r.mu.Lock()

@@ -83,8 +83,11 @@ type TaskRun struct {
 	// another may follow.
 	AtMostOnce bool
 	Untried    atomic.Bool
-	// MayOmitKeys is set if the task's grain fences a write even if that has no idempotency key.
-	MayOmitKeys bool
+	// MayOmitKeys is set if the task's grain fences a write even if that has no idempotency key, and is on this node.
+	MayOmitKeys atomic.Bool
+	// Strays has a channel for each attempt of the grain that has been canceled, and that a former owner of the shard may still
+	// run. The channel is closed once the attempt has ended, or the shard no longer waits for it.
+	Strays []<-chan struct{}
 	// Began is when the attempt began, in Unix milliseconds on the shard's clock.
 	Began int64
 	// Cluster is the ID of the store in which the task was started.

@@ -265,7 +265,7 @@ func (s moveSteps) Drain(ctx context.Context, shard uint32, epoch uint64) error 
 func (s moveSteps) Confirm(shard uint32, epoch uint64)          { s.Shards.Confirm(shard, epoch) }
 func (s moveSteps) Extend(shards []uint32, until time.Duration) { s.Shards.Extend(shards, until) }
 func (s moveSteps) Stop(shard uint32, epoch uint64)             { s.Shards.Stop(shard, epoch) }
-func (s moveSteps) HoldTasks(shard uint32) bool                 { return s.Shards.HoldTasks(shard) }
+func (s moveSteps) EndTasks() bool                              { return s.Shards.EndTasks() }
 func (s moveSteps) Resume(shard uint32, epoch uint64)           { s.Shards.Resume(shard, epoch) }
 
 type movePeers struct{ *moveNode }

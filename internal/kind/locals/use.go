@@ -20,6 +20,7 @@ type Use struct {
 	// at least one of two concurrent calls notices the other.
 	asked, ended atomic.Bool
 	canceled     atomic.Bool
+	outlives     atomic.Bool
 }
 
 var errEnded = errors.New("cannot use a local value: the handler or task has returned, or its grain has left this node")
@@ -36,7 +37,7 @@ func (s *Set) Begin(u *Use, g Grain) {
 // positive, the value stays open in an idle grain.
 //
 // Get fails with the error of the open function, or with the error of ctx. It also fails if the run
-// has ended or was canceled, or if the set has been reset since the run began.
+// has ended or was canceled, or if the set has been reset since the run began, unless [Use.Outlive] was called.
 func (u *Use) Get(ctx context.Context, d *Definition, idleFor time.Duration) (any, error) {
 	s := u.set
 	u.asked.Store(true)
@@ -50,7 +51,12 @@ func (u *Use) Get(ctx context.Context, d *Definition, idleFor time.Duration) (an
 	case u.over():
 		return nil, errEnded
 	}
+	outlives := u.outlives.Load()
+	if at := slices.IndexFunc(u.used, func(v *value) bool { return v.definition == d }); outlives && at >= 0 {
+		return u.used[at].content, nil // the reset has retired it
+	}
 	v := s.acquire(u.grain, d)
+	v.evicted = v.evicted || outlives
 	v.idleFor = 0
 	if idleFor > 0 {
 		v.idleFor = max(1, idleFor.Milliseconds())
@@ -86,7 +92,13 @@ func (u *Use) Get(ctx context.Context, d *Definition, idleFor time.Duration) (an
 // that has been deleted.
 func (u *Use) SetCanceled(canceled bool) { u.canceled.Store(canceled) }
 
-func (u *Use) over() bool { return u.ended.Load() || u.resets != u.set.resets.Load() }
+// Outlive lets the run go on after [Set.Reset], which it must precede. The run keeps its values, and those that it opens
+// later are closed when it ends.
+func (u *Use) Outlive() { u.outlives.Store(true) }
+
+func (u *Use) over() bool {
+	return u.ended.Load() || (u.resets != u.set.resets.Load() && !u.outlives.Load())
+}
 
 // Discard retires the values of a definition that Get has returned to this run, and ends the run's
 // use of them.

@@ -21,6 +21,488 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type AttemptStatus int32
+
+const (
+	AttemptStatus_ATTEMPT_STATUS_UNSPECIFIED AttemptStatus = 0
+	// The attempt may go on. If it has ended, that is not durable yet.
+	AttemptStatus_ATTEMPT_STATUS_CURRENT AttemptStatus = 1
+	// Like CURRENT, but the task has been canceled.
+	AttemptStatus_ATTEMPT_STATUS_CANCELED AttemptStatus = 2
+	// The end of the attempt is durable, or the attempt has been replaced.
+	AttemptStatus_ATTEMPT_STATUS_OVER AttemptStatus = 3
+)
+
+// Enum value maps for AttemptStatus.
+var (
+	AttemptStatus_name = map[int32]string{
+		0: "ATTEMPT_STATUS_UNSPECIFIED",
+		1: "ATTEMPT_STATUS_CURRENT",
+		2: "ATTEMPT_STATUS_CANCELED",
+		3: "ATTEMPT_STATUS_OVER",
+	}
+	AttemptStatus_value = map[string]int32{
+		"ATTEMPT_STATUS_UNSPECIFIED": 0,
+		"ATTEMPT_STATUS_CURRENT":     1,
+		"ATTEMPT_STATUS_CANCELED":    2,
+		"ATTEMPT_STATUS_OVER":        3,
+	}
+)
+
+func (x AttemptStatus) Enum() *AttemptStatus {
+	p := new(AttemptStatus)
+	*p = x
+	return p
+}
+
+func (x AttemptStatus) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (AttemptStatus) Descriptor() protoreflect.EnumDescriptor {
+	return file_quern_v1_peer_proto_enumTypes[0].Descriptor()
+}
+
+func (AttemptStatus) Type() protoreflect.EnumType {
+	return &file_quern_v1_peer_proto_enumTypes[0]
+}
+
+func (x AttemptStatus) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use AttemptStatus.Descriptor instead.
+func (AttemptStatus) EnumDescriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{0}
+}
+
+type AttemptCause int32
+
+const (
+	AttemptCause_ATTEMPT_CAUSE_UNSPECIFIED AttemptCause = 0
+	// The attempt has been given up, and has neither a reply nor an error.
+	AttemptCause_ATTEMPT_CAUSE_INTERRUPTED AttemptCause = 1
+	// Likewise, because the task runs at most once and is older than a restore.
+	AttemptCause_ATTEMPT_CAUSE_RESTORED AttemptCause = 2
+	// The error only asks for a later attempt.
+	AttemptCause_ATTEMPT_CAUSE_LATER AttemptCause = 3
+	// The attempt has succeeded, but its reply cannot be encoded.
+	AttemptCause_ATTEMPT_CAUSE_UNENCODABLE AttemptCause = 4
+)
+
+// Enum value maps for AttemptCause.
+var (
+	AttemptCause_name = map[int32]string{
+		0: "ATTEMPT_CAUSE_UNSPECIFIED",
+		1: "ATTEMPT_CAUSE_INTERRUPTED",
+		2: "ATTEMPT_CAUSE_RESTORED",
+		3: "ATTEMPT_CAUSE_LATER",
+		4: "ATTEMPT_CAUSE_UNENCODABLE",
+	}
+	AttemptCause_value = map[string]int32{
+		"ATTEMPT_CAUSE_UNSPECIFIED": 0,
+		"ATTEMPT_CAUSE_INTERRUPTED": 1,
+		"ATTEMPT_CAUSE_RESTORED":    2,
+		"ATTEMPT_CAUSE_LATER":       3,
+		"ATTEMPT_CAUSE_UNENCODABLE": 4,
+	}
+)
+
+func (x AttemptCause) Enum() *AttemptCause {
+	p := new(AttemptCause)
+	*p = x
+	return p
+}
+
+func (x AttemptCause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (AttemptCause) Descriptor() protoreflect.EnumDescriptor {
+	return file_quern_v1_peer_proto_enumTypes[1].Descriptor()
+}
+
+func (AttemptCause) Type() protoreflect.EnumType {
+	return &file_quern_v1_peer_proto_enumTypes[1]
+}
+
+func (x AttemptCause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use AttemptCause.Descriptor instead.
+func (AttemptCause) EnumDescriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{1}
+}
+
+type PeerServiceReportAttemptRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// The stored name of the kind of the task's grain.
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	Key  string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// These three fields are as in the task's record.
+	Ticket  uint64 `protobuf:"varint,4,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	Attempt uint32 `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Runner  []byte `protobuf:"bytes,6,opt,name=runner,proto3" json:"runner,omitempty"`
+	// The ID of the attempt's intent log, and the number of pages that the store may have of it.
+	LogId    string `protobuf:"bytes,7,opt,name=log_id,json=logId,proto3" json:"log_id,omitempty"`
+	LogPages uint32 `protobuf:"varint,8,opt,name=log_pages,json=logPages,proto3" json:"log_pages,omitempty"`
+	// Set if the attempt wants to read or change that log.
+	Log *IntentAccess `protobuf:"bytes,9,opt,name=log,proto3" json:"log,omitempty"`
+	// Set once the attempt has ended.
+	End           *AttemptEnd `protobuf:"bytes,10,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerServiceReportAttemptRequest) Reset() {
+	*x = PeerServiceReportAttemptRequest{}
+	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerServiceReportAttemptRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerServiceReportAttemptRequest) ProtoMessage() {}
+
+func (x *PeerServiceReportAttemptRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerServiceReportAttemptRequest.ProtoReflect.Descriptor instead.
+func (*PeerServiceReportAttemptRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *PeerServiceReportAttemptRequest) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *PeerServiceReportAttemptRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *PeerServiceReportAttemptRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *PeerServiceReportAttemptRequest) GetTicket() uint64 {
+	if x != nil {
+		return x.Ticket
+	}
+	return 0
+}
+
+func (x *PeerServiceReportAttemptRequest) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *PeerServiceReportAttemptRequest) GetRunner() []byte {
+	if x != nil {
+		return x.Runner
+	}
+	return nil
+}
+
+func (x *PeerServiceReportAttemptRequest) GetLogId() string {
+	if x != nil {
+		return x.LogId
+	}
+	return ""
+}
+
+func (x *PeerServiceReportAttemptRequest) GetLogPages() uint32 {
+	if x != nil {
+		return x.LogPages
+	}
+	return 0
+}
+
+func (x *PeerServiceReportAttemptRequest) GetLog() *IntentAccess {
+	if x != nil {
+		return x.Log
+	}
+	return nil
+}
+
+func (x *PeerServiceReportAttemptRequest) GetEnd() *AttemptEnd {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+type PeerServiceReportAttemptResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Status AttemptStatus          `protobuf:"varint,1,opt,name=status,proto3,enum=quern.v1.AttemptStatus" json:"status,omitempty"`
+	// The text of the intent log, if it has been read.
+	Log           []byte `protobuf:"bytes,2,opt,name=log,proto3" json:"log,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerServiceReportAttemptResponse) Reset() {
+	*x = PeerServiceReportAttemptResponse{}
+	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerServiceReportAttemptResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerServiceReportAttemptResponse) ProtoMessage() {}
+
+func (x *PeerServiceReportAttemptResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerServiceReportAttemptResponse.ProtoReflect.Descriptor instead.
+func (*PeerServiceReportAttemptResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *PeerServiceReportAttemptResponse) GetStatus() AttemptStatus {
+	if x != nil {
+		return x.Status
+	}
+	return AttemptStatus_ATTEMPT_STATUS_UNSPECIFIED
+}
+
+func (x *PeerServiceReportAttemptResponse) GetLog() []byte {
+	if x != nil {
+		return x.Log
+	}
+	return nil
+}
+
+// IntentAccess reads or changes an intent log.
+type IntentAccess struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Counts the changes that the run has asked for, from 1. It is 0 for a read.
+	Number uint32 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	// The message for which the log is kept, if any.
+	KeptFor string `protobuf:"bytes,3,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
+	// The log's text from this page on. The store has the earlier pages.
+	FirstPage     uint32 `protobuf:"varint,4,opt,name=first_page,json=firstPage,proto3" json:"first_page,omitempty"`
+	Text          []byte `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IntentAccess) Reset() {
+	*x = IntentAccess{}
+	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IntentAccess) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IntentAccess) ProtoMessage() {}
+
+func (x *IntentAccess) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IntentAccess.ProtoReflect.Descriptor instead.
+func (*IntentAccess) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *IntentAccess) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *IntentAccess) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *IntentAccess) GetKeptFor() string {
+	if x != nil {
+		return x.KeptFor
+	}
+	return ""
+}
+
+func (x *IntentAccess) GetFirstPage() uint32 {
+	if x != nil {
+		return x.FirstPage
+	}
+	return 0
+}
+
+func (x *IntentAccess) GetText() []byte {
+	if x != nil {
+		return x.Text
+	}
+	return nil
+}
+
+type AttemptEnd struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Reply []byte                 `protobuf:"bytes,1,opt,name=reply,proto3" json:"reply,omitempty"`
+	// An encoded quern.store.v1.Refusal, if the attempt has failed.
+	Error        []byte `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	RetryAfterMs int64  `protobuf:"varint,3,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
+	// The name of the write whose refusal has caused the error, if any.
+	RefusedWrite string       `protobuf:"bytes,4,opt,name=refused_write,json=refusedWrite,proto3" json:"refused_write,omitempty"`
+	Cause        AttemptCause `protobuf:"varint,5,opt,name=cause,proto3,enum=quern.v1.AttemptCause" json:"cause,omitempty"`
+	// The attempt has not begun the task's work.
+	Untried bool `protobuf:"varint,6,opt,name=untried,proto3" json:"untried,omitempty"`
+	// A later task may continue the work, and needs the intent log.
+	Unfinished bool `protobuf:"varint,7,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
+	// The error does not count toward the task's limit.
+	Excused bool `protobuf:"varint,8,opt,name=excused,proto3" json:"excused,omitempty"`
+	// The task's grain decides about retries.
+	Supervised    bool `protobuf:"varint,9,opt,name=supervised,proto3" json:"supervised,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AttemptEnd) Reset() {
+	*x = AttemptEnd{}
+	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AttemptEnd) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AttemptEnd) ProtoMessage() {}
+
+func (x *AttemptEnd) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AttemptEnd.ProtoReflect.Descriptor instead.
+func (*AttemptEnd) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *AttemptEnd) GetReply() []byte {
+	if x != nil {
+		return x.Reply
+	}
+	return nil
+}
+
+func (x *AttemptEnd) GetError() []byte {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *AttemptEnd) GetRetryAfterMs() int64 {
+	if x != nil {
+		return x.RetryAfterMs
+	}
+	return 0
+}
+
+func (x *AttemptEnd) GetRefusedWrite() string {
+	if x != nil {
+		return x.RefusedWrite
+	}
+	return ""
+}
+
+func (x *AttemptEnd) GetCause() AttemptCause {
+	if x != nil {
+		return x.Cause
+	}
+	return AttemptCause_ATTEMPT_CAUSE_UNSPECIFIED
+}
+
+func (x *AttemptEnd) GetUntried() bool {
+	if x != nil {
+		return x.Untried
+	}
+	return false
+}
+
+func (x *AttemptEnd) GetUnfinished() bool {
+	if x != nil {
+		return x.Unfinished
+	}
+	return false
+}
+
+func (x *AttemptEnd) GetExcused() bool {
+	if x != nil {
+		return x.Excused
+	}
+	return false
+}
+
+func (x *AttemptEnd) GetSupervised() bool {
+	if x != nil {
+		return x.Supervised
+	}
+	return false
+}
+
 type PeerServiceNoticesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The stored names of the kinds for which the receiver must keep notices during the next minute.
@@ -37,7 +519,7 @@ type PeerServiceNoticesRequest struct {
 
 func (x *PeerServiceNoticesRequest) Reset() {
 	*x = PeerServiceNoticesRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	mi := &file_quern_v1_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -49,7 +531,7 @@ func (x *PeerServiceNoticesRequest) String() string {
 func (*PeerServiceNoticesRequest) ProtoMessage() {}
 
 func (x *PeerServiceNoticesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	mi := &file_quern_v1_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -62,7 +544,7 @@ func (x *PeerServiceNoticesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceNoticesRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceNoticesRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{0}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PeerServiceNoticesRequest) GetKinds() []string {
@@ -112,7 +594,7 @@ type PeerServiceNoticesResponse struct {
 
 func (x *PeerServiceNoticesResponse) Reset() {
 	*x = PeerServiceNoticesResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -124,7 +606,7 @@ func (x *PeerServiceNoticesResponse) String() string {
 func (*PeerServiceNoticesResponse) ProtoMessage() {}
 
 func (x *PeerServiceNoticesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -137,7 +619,7 @@ func (x *PeerServiceNoticesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceNoticesResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceNoticesResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{1}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PeerServiceNoticesResponse) GetRing() uint64 {
@@ -192,7 +674,7 @@ type PeerServiceMaintainRequest struct {
 
 func (x *PeerServiceMaintainRequest) Reset() {
 	*x = PeerServiceMaintainRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -204,7 +686,7 @@ func (x *PeerServiceMaintainRequest) String() string {
 func (*PeerServiceMaintainRequest) ProtoMessage() {}
 
 func (x *PeerServiceMaintainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -217,7 +699,7 @@ func (x *PeerServiceMaintainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceMaintainRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceMaintainRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PeerServiceMaintainRequest) GetStep() isPeerServiceMaintainRequest_Step {
@@ -341,7 +823,7 @@ type BlockChange struct {
 
 func (x *BlockChange) Reset() {
 	*x = BlockChange{}
-	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -353,7 +835,7 @@ func (x *BlockChange) String() string {
 func (*BlockChange) ProtoMessage() {}
 
 func (x *BlockChange) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -366,7 +848,7 @@ func (x *BlockChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockChange.ProtoReflect.Descriptor instead.
 func (*BlockChange) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *BlockChange) GetKind() string {
@@ -407,7 +889,7 @@ type PeerServiceMaintainResponse struct {
 
 func (x *PeerServiceMaintainResponse) Reset() {
 	*x = PeerServiceMaintainResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[4]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -419,7 +901,7 @@ func (x *PeerServiceMaintainResponse) String() string {
 func (*PeerServiceMaintainResponse) ProtoMessage() {}
 
 func (x *PeerServiceMaintainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[4]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -432,7 +914,7 @@ func (x *PeerServiceMaintainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceMaintainResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceMaintainResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PeerServiceMaintainResponse) GetShards() []uint32 {
@@ -468,7 +950,7 @@ type PeerServiceReadRequest struct {
 
 func (x *PeerServiceReadRequest) Reset() {
 	*x = PeerServiceReadRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -480,7 +962,7 @@ func (x *PeerServiceReadRequest) String() string {
 func (*PeerServiceReadRequest) ProtoMessage() {}
 
 func (x *PeerServiceReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -493,7 +975,7 @@ func (x *PeerServiceReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceReadRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceReadRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PeerServiceReadRequest) GetShard() uint32 {
@@ -567,7 +1049,7 @@ type PeerServiceReadResponse struct {
 
 func (x *PeerServiceReadResponse) Reset() {
 	*x = PeerServiceReadResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -579,7 +1061,7 @@ func (x *PeerServiceReadResponse) String() string {
 func (*PeerServiceReadResponse) ProtoMessage() {}
 
 func (x *PeerServiceReadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -592,7 +1074,7 @@ func (x *PeerServiceReadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceReadResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceReadResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PeerServiceReadResponse) GetRecords() []*CopiedRecord {
@@ -638,7 +1120,7 @@ type PartialTotal struct {
 
 func (x *PartialTotal) Reset() {
 	*x = PartialTotal{}
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -650,7 +1132,7 @@ func (x *PartialTotal) String() string {
 func (*PartialTotal) ProtoMessage() {}
 
 func (x *PartialTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -663,7 +1145,7 @@ func (x *PartialTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartialTotal.ProtoReflect.Descriptor instead.
 func (*PartialTotal) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PartialTotal) GetShards() []uint32 {
@@ -710,7 +1192,7 @@ type PartialGroup struct {
 
 func (x *PartialGroup) Reset() {
 	*x = PartialGroup{}
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -722,7 +1204,7 @@ func (x *PartialGroup) String() string {
 func (*PartialGroup) ProtoMessage() {}
 
 func (x *PartialGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -735,7 +1217,7 @@ func (x *PartialGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartialGroup.ProtoReflect.Descriptor instead.
 func (*PartialGroup) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PartialGroup) GetValue() []byte {
@@ -783,7 +1265,7 @@ type PeerServicePauseShardsRequest struct {
 
 func (x *PeerServicePauseShardsRequest) Reset() {
 	*x = PeerServicePauseShardsRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -795,7 +1277,7 @@ func (x *PeerServicePauseShardsRequest) String() string {
 func (*PeerServicePauseShardsRequest) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -808,7 +1290,7 @@ func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsRequest.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PeerServicePauseShardsRequest) GetResume() bool {
@@ -828,7 +1310,7 @@ type PeerServicePauseShardsResponse struct {
 
 func (x *PeerServicePauseShardsResponse) Reset() {
 	*x = PeerServicePauseShardsResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +1322,7 @@ func (x *PeerServicePauseShardsResponse) String() string {
 func (*PeerServicePauseShardsResponse) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +1335,7 @@ func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsResponse.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PeerServicePauseShardsResponse) GetShards() []uint32 {
@@ -881,7 +1363,7 @@ type PeerServiceDescribeRequest struct {
 
 func (x *PeerServiceDescribeRequest) Reset() {
 	*x = PeerServiceDescribeRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -893,7 +1375,7 @@ func (x *PeerServiceDescribeRequest) String() string {
 func (*PeerServiceDescribeRequest) ProtoMessage() {}
 
 func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -906,7 +1388,7 @@ func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PeerServiceDescribeRequest) GetActivity() bool {
@@ -961,7 +1443,7 @@ type PeerServiceDescribeResponse struct {
 
 func (x *PeerServiceDescribeResponse) Reset() {
 	*x = PeerServiceDescribeResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -973,7 +1455,7 @@ func (x *PeerServiceDescribeResponse) String() string {
 func (*PeerServiceDescribeResponse) ProtoMessage() {}
 
 func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -986,7 +1468,7 @@ func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PeerServiceDescribeResponse) GetNode() *ClusterNode {
@@ -1038,7 +1520,7 @@ type PeerLinks struct {
 
 func (x *PeerLinks) Reset() {
 	*x = PeerLinks{}
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1050,7 +1532,7 @@ func (x *PeerLinks) String() string {
 func (*PeerLinks) ProtoMessage() {}
 
 func (x *PeerLinks) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1063,7 +1545,7 @@ func (x *PeerLinks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerLinks.ProtoReflect.Descriptor instead.
 func (*PeerLinks) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PeerLinks) GetLinks() []*PeerLink {
@@ -1103,7 +1585,7 @@ type PeerLink struct {
 
 func (x *PeerLink) Reset() {
 	*x = PeerLink{}
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1115,7 +1597,7 @@ func (x *PeerLink) String() string {
 func (*PeerLink) ProtoMessage() {}
 
 func (x *PeerLink) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1128,7 +1610,7 @@ func (x *PeerLink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerLink.ProtoReflect.Descriptor instead.
 func (*PeerLink) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PeerLink) GetNode() string {
@@ -1172,7 +1654,7 @@ type PeerSpeed struct {
 
 func (x *PeerSpeed) Reset() {
 	*x = PeerSpeed{}
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1184,7 +1666,7 @@ func (x *PeerSpeed) String() string {
 func (*PeerSpeed) ProtoMessage() {}
 
 func (x *PeerSpeed) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1197,7 +1679,7 @@ func (x *PeerSpeed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSpeed.ProtoReflect.Descriptor instead.
 func (*PeerSpeed) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PeerSpeed) GetRoundTripUs() int64 {
@@ -1226,7 +1708,7 @@ type StuckInboxes struct {
 
 func (x *StuckInboxes) Reset() {
 	*x = StuckInboxes{}
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1238,7 +1720,7 @@ func (x *StuckInboxes) String() string {
 func (*StuckInboxes) ProtoMessage() {}
 
 func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1251,7 +1733,7 @@ func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StuckInboxes.ProtoReflect.Descriptor instead.
 func (*StuckInboxes) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StuckInboxes) GetShard() uint32 {
@@ -1281,7 +1763,7 @@ type PeerServiceOfferRequest struct {
 
 func (x *PeerServiceOfferRequest) Reset() {
 	*x = PeerServiceOfferRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1293,7 +1775,7 @@ func (x *PeerServiceOfferRequest) String() string {
 func (*PeerServiceOfferRequest) ProtoMessage() {}
 
 func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1306,7 +1788,7 @@ func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PeerServiceOfferRequest) GetFrom() []byte {
@@ -1352,7 +1834,7 @@ type ShardOffer struct {
 
 func (x *ShardOffer) Reset() {
 	*x = ShardOffer{}
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1364,7 +1846,7 @@ func (x *ShardOffer) String() string {
 func (*ShardOffer) ProtoMessage() {}
 
 func (x *ShardOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,7 +1859,7 @@ func (x *ShardOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardOffer.ProtoReflect.Descriptor instead.
 func (*ShardOffer) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ShardOffer) GetShard() uint32 {
@@ -1430,7 +1912,7 @@ type PeerServiceOfferResponse struct {
 
 func (x *PeerServiceOfferResponse) Reset() {
 	*x = PeerServiceOfferResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1924,7 @@ func (x *PeerServiceOfferResponse) String() string {
 func (*PeerServiceOfferResponse) ProtoMessage() {}
 
 func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,7 +1937,7 @@ func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 type PeerServiceHighestRequest struct {
@@ -1472,7 +1954,7 @@ type PeerServiceHighestRequest struct {
 
 func (x *PeerServiceHighestRequest) Reset() {
 	*x = PeerServiceHighestRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[20]
+	mi := &file_quern_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +1966,7 @@ func (x *PeerServiceHighestRequest) String() string {
 func (*PeerServiceHighestRequest) ProtoMessage() {}
 
 func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[20]
+	mi := &file_quern_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +1979,7 @@ func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PeerServiceHighestRequest) GetTo() []byte {
@@ -1531,7 +2013,7 @@ type PeerServiceHighestResponse struct {
 
 func (x *PeerServiceHighestResponse) Reset() {
 	*x = PeerServiceHighestResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[21]
+	mi := &file_quern_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1543,7 +2025,7 @@ func (x *PeerServiceHighestResponse) String() string {
 func (*PeerServiceHighestResponse) ProtoMessage() {}
 
 func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[21]
+	mi := &file_quern_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1556,7 +2038,7 @@ func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PeerServiceHighestResponse) GetEpochs() []uint64 {
@@ -1590,7 +2072,7 @@ type PeerServiceCopyRequest struct {
 
 func (x *PeerServiceCopyRequest) Reset() {
 	*x = PeerServiceCopyRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[22]
+	mi := &file_quern_v1_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1602,7 +2084,7 @@ func (x *PeerServiceCopyRequest) String() string {
 func (*PeerServiceCopyRequest) ProtoMessage() {}
 
 func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[22]
+	mi := &file_quern_v1_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1615,7 +2097,7 @@ func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PeerServiceCopyRequest) GetFrom() []byte {
@@ -1686,7 +2168,7 @@ type CopiedRecord struct {
 
 func (x *CopiedRecord) Reset() {
 	*x = CopiedRecord{}
-	mi := &file_quern_v1_peer_proto_msgTypes[23]
+	mi := &file_quern_v1_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1698,7 +2180,7 @@ func (x *CopiedRecord) String() string {
 func (*CopiedRecord) ProtoMessage() {}
 
 func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[23]
+	mi := &file_quern_v1_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1711,7 +2193,7 @@ func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopiedRecord.ProtoReflect.Descriptor instead.
 func (*CopiedRecord) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CopiedRecord) GetKey() []byte {
@@ -1743,7 +2225,7 @@ type PeerServiceCopyResponse struct {
 
 func (x *PeerServiceCopyResponse) Reset() {
 	*x = PeerServiceCopyResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[24]
+	mi := &file_quern_v1_peer_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +2237,7 @@ func (x *PeerServiceCopyResponse) String() string {
 func (*PeerServiceCopyResponse) ProtoMessage() {}
 
 func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[24]
+	mi := &file_quern_v1_peer_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +2250,7 @@ func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{28}
 }
 
 type PeerServiceDeliverRequest struct {
@@ -1787,7 +2269,7 @@ type PeerServiceDeliverRequest struct {
 
 func (x *PeerServiceDeliverRequest) Reset() {
 	*x = PeerServiceDeliverRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[25]
+	mi := &file_quern_v1_peer_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1799,7 +2281,7 @@ func (x *PeerServiceDeliverRequest) String() string {
 func (*PeerServiceDeliverRequest) ProtoMessage() {}
 
 func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[25]
+	mi := &file_quern_v1_peer_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1812,7 +2294,7 @@ func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{25}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PeerServiceDeliverRequest) GetShard() uint32 {
@@ -1864,7 +2346,7 @@ type PeerServiceDeliverResponse struct {
 
 func (x *PeerServiceDeliverResponse) Reset() {
 	*x = PeerServiceDeliverResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[26]
+	mi := &file_quern_v1_peer_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1876,7 +2358,7 @@ func (x *PeerServiceDeliverResponse) String() string {
 func (*PeerServiceDeliverResponse) ProtoMessage() {}
 
 func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[26]
+	mi := &file_quern_v1_peer_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1889,7 +2371,7 @@ func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{26}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PeerServiceDeliverResponse) GetFailures() map[uint32]string {
@@ -1930,7 +2412,7 @@ type PeerBacklog struct {
 
 func (x *PeerBacklog) Reset() {
 	*x = PeerBacklog{}
-	mi := &file_quern_v1_peer_proto_msgTypes[27]
+	mi := &file_quern_v1_peer_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1942,7 +2424,7 @@ func (x *PeerBacklog) String() string {
 func (*PeerBacklog) ProtoMessage() {}
 
 func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[27]
+	mi := &file_quern_v1_peer_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1955,7 +2437,7 @@ func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerBacklog.ProtoReflect.Descriptor instead.
 func (*PeerBacklog) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{27}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PeerBacklog) GetShard() uint32 {
@@ -2029,7 +2511,7 @@ type Permit struct {
 
 func (x *Permit) Reset() {
 	*x = Permit{}
-	mi := &file_quern_v1_peer_proto_msgTypes[28]
+	mi := &file_quern_v1_peer_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2041,7 +2523,7 @@ func (x *Permit) String() string {
 func (*Permit) ProtoMessage() {}
 
 func (x *Permit) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[28]
+	mi := &file_quern_v1_peer_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2054,7 +2536,7 @@ func (x *Permit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Permit.ProtoReflect.Descriptor instead.
 func (*Permit) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{28}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Permit) GetReads() []*PermitRead {
@@ -2091,7 +2573,7 @@ type PermitRead struct {
 
 func (x *PermitRead) Reset() {
 	*x = PermitRead{}
-	mi := &file_quern_v1_peer_proto_msgTypes[29]
+	mi := &file_quern_v1_peer_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2103,7 +2585,7 @@ func (x *PermitRead) String() string {
 func (*PermitRead) ProtoMessage() {}
 
 func (x *PermitRead) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[29]
+	mi := &file_quern_v1_peer_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2116,7 +2598,7 @@ func (x *PermitRead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PermitRead.ProtoReflect.Descriptor instead.
 func (*PermitRead) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{29}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PermitRead) GetCommand() []byte {
@@ -2137,7 +2619,44 @@ var File_quern_v1_peer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\x1a\x12quern/v1/key.proto\"o\n" +
+	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\x1a\x12quern/v1/key.proto\"\xad\x02\n" +
+	"\x1fPeerServiceReportAttemptRequest\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x16\n" +
+	"\x06ticket\x18\x04 \x01(\x04R\x06ticket\x12\x18\n" +
+	"\aattempt\x18\x05 \x01(\rR\aattempt\x12\x16\n" +
+	"\x06runner\x18\x06 \x01(\fR\x06runner\x12\x15\n" +
+	"\x06log_id\x18\a \x01(\tR\x05logId\x12\x1b\n" +
+	"\tlog_pages\x18\b \x01(\rR\blogPages\x12(\n" +
+	"\x03log\x18\t \x01(\v2\x16.quern.v1.IntentAccessR\x03log\x12&\n" +
+	"\x03end\x18\n" +
+	" \x01(\v2\x14.quern.v1.AttemptEndR\x03end\"e\n" +
+	" PeerServiceReportAttemptResponse\x12/\n" +
+	"\x06status\x18\x01 \x01(\x0e2\x17.quern.v1.AttemptStatusR\x06status\x12\x10\n" +
+	"\x03log\x18\x02 \x01(\fR\x03log\"\x84\x01\n" +
+	"\fIntentAccess\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\rR\x06number\x12\x19\n" +
+	"\bkept_for\x18\x03 \x01(\tR\akeptFor\x12\x1d\n" +
+	"\n" +
+	"first_page\x18\x04 \x01(\rR\tfirstPage\x12\x12\n" +
+	"\x04text\x18\x05 \x01(\fR\x04text\"\xa5\x02\n" +
+	"\n" +
+	"AttemptEnd\x12\x14\n" +
+	"\x05reply\x18\x01 \x01(\fR\x05reply\x12\x14\n" +
+	"\x05error\x18\x02 \x01(\fR\x05error\x12$\n" +
+	"\x0eretry_after_ms\x18\x03 \x01(\x03R\fretryAfterMs\x12#\n" +
+	"\rrefused_write\x18\x04 \x01(\tR\frefusedWrite\x12,\n" +
+	"\x05cause\x18\x05 \x01(\x0e2\x16.quern.v1.AttemptCauseR\x05cause\x12\x18\n" +
+	"\auntried\x18\x06 \x01(\bR\auntried\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\a \x01(\bR\n" +
+	"unfinished\x12\x18\n" +
+	"\aexcused\x18\b \x01(\bR\aexcused\x12\x1e\n" +
+	"\n" +
+	"supervised\x18\t \x01(\bR\n" +
+	"supervised\"o\n" +
 	"\x19PeerServiceNoticesRequest\x12\x14\n" +
 	"\x05kinds\x18\x01 \x03(\tR\x05kinds\x12\x12\n" +
 	"\x04ring\x18\x02 \x01(\x06R\x04ring\x12\x14\n" +
@@ -2292,7 +2811,18 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\n" +
 	"PermitRead\x12\x18\n" +
 	"\acommand\x18\x01 \x01(\fR\acommand\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\fR\x06digest2\x8d\x06\n" +
+	"\x06digest\x18\x02 \x01(\fR\x06digest*\x81\x01\n" +
+	"\rAttemptStatus\x12\x1e\n" +
+	"\x1aATTEMPT_STATUS_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16ATTEMPT_STATUS_CURRENT\x10\x01\x12\x1b\n" +
+	"\x17ATTEMPT_STATUS_CANCELED\x10\x02\x12\x17\n" +
+	"\x13ATTEMPT_STATUS_OVER\x10\x03*\xa0\x01\n" +
+	"\fAttemptCause\x12\x1d\n" +
+	"\x19ATTEMPT_CAUSE_UNSPECIFIED\x10\x00\x12\x1d\n" +
+	"\x19ATTEMPT_CAUSE_INTERRUPTED\x10\x01\x12\x1a\n" +
+	"\x16ATTEMPT_CAUSE_RESTORED\x10\x02\x12\x17\n" +
+	"\x13ATTEMPT_CAUSE_LATER\x10\x03\x12\x1d\n" +
+	"\x19ATTEMPT_CAUSE_UNENCODABLE\x10\x042\xf5\x06\n" +
 	"\vPeerService\x12N\n" +
 	"\x05Offer\x12!.quern.v1.PeerServiceOfferRequest\x1a\".quern.v1.PeerServiceOfferResponse\x12T\n" +
 	"\aHighest\x12#.quern.v1.PeerServiceHighestRequest\x1a$.quern.v1.PeerServiceHighestResponse\x12K\n" +
@@ -2302,7 +2832,8 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\vPauseShards\x12'.quern.v1.PeerServicePauseShardsRequest\x1a(.quern.v1.PeerServicePauseShardsResponse\x12K\n" +
 	"\x04Read\x12 .quern.v1.PeerServiceReadRequest\x1a!.quern.v1.PeerServiceReadResponse\x12W\n" +
 	"\bMaintain\x12$.quern.v1.PeerServiceMaintainRequest\x1a%.quern.v1.PeerServiceMaintainResponse\x12T\n" +
-	"\aNotices\x12#.quern.v1.PeerServiceNoticesRequest\x1a$.quern.v1.PeerServiceNoticesResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
+	"\aNotices\x12#.quern.v1.PeerServiceNoticesRequest\x1a$.quern.v1.PeerServiceNoticesResponse\x12f\n" +
+	"\rReportAttempt\x12).quern.v1.PeerServiceReportAttemptRequest\x1a*.quern.v1.PeerServiceReportAttemptResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
 
 var (
 	file_quern_v1_peer_proto_rawDescOnce sync.Once
@@ -2316,88 +2847,101 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_quern_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_quern_v1_peer_proto_goTypes = []any{
-	(*PeerServiceNoticesRequest)(nil),      // 0: quern.v1.PeerServiceNoticesRequest
-	(*PeerServiceNoticesResponse)(nil),     // 1: quern.v1.PeerServiceNoticesResponse
-	(*PeerServiceMaintainRequest)(nil),     // 2: quern.v1.PeerServiceMaintainRequest
-	(*BlockChange)(nil),                    // 3: quern.v1.BlockChange
-	(*PeerServiceMaintainResponse)(nil),    // 4: quern.v1.PeerServiceMaintainResponse
-	(*PeerServiceReadRequest)(nil),         // 5: quern.v1.PeerServiceReadRequest
-	(*PeerServiceReadResponse)(nil),        // 6: quern.v1.PeerServiceReadResponse
-	(*PartialTotal)(nil),                   // 7: quern.v1.PartialTotal
-	(*PartialGroup)(nil),                   // 8: quern.v1.PartialGroup
-	(*PeerServicePauseShardsRequest)(nil),  // 9: quern.v1.PeerServicePauseShardsRequest
-	(*PeerServicePauseShardsResponse)(nil), // 10: quern.v1.PeerServicePauseShardsResponse
-	(*PeerServiceDescribeRequest)(nil),     // 11: quern.v1.PeerServiceDescribeRequest
-	(*PeerServiceDescribeResponse)(nil),    // 12: quern.v1.PeerServiceDescribeResponse
-	(*PeerLinks)(nil),                      // 13: quern.v1.PeerLinks
-	(*PeerLink)(nil),                       // 14: quern.v1.PeerLink
-	(*PeerSpeed)(nil),                      // 15: quern.v1.PeerSpeed
-	(*StuckInboxes)(nil),                   // 16: quern.v1.StuckInboxes
-	(*PeerServiceOfferRequest)(nil),        // 17: quern.v1.PeerServiceOfferRequest
-	(*ShardOffer)(nil),                     // 18: quern.v1.ShardOffer
-	(*PeerServiceOfferResponse)(nil),       // 19: quern.v1.PeerServiceOfferResponse
-	(*PeerServiceHighestRequest)(nil),      // 20: quern.v1.PeerServiceHighestRequest
-	(*PeerServiceHighestResponse)(nil),     // 21: quern.v1.PeerServiceHighestResponse
-	(*PeerServiceCopyRequest)(nil),         // 22: quern.v1.PeerServiceCopyRequest
-	(*CopiedRecord)(nil),                   // 23: quern.v1.CopiedRecord
-	(*PeerServiceCopyResponse)(nil),        // 24: quern.v1.PeerServiceCopyResponse
-	(*PeerServiceDeliverRequest)(nil),      // 25: quern.v1.PeerServiceDeliverRequest
-	(*PeerServiceDeliverResponse)(nil),     // 26: quern.v1.PeerServiceDeliverResponse
-	(*PeerBacklog)(nil),                    // 27: quern.v1.PeerBacklog
-	(*Permit)(nil),                         // 28: quern.v1.Permit
-	(*PermitRead)(nil),                     // 29: quern.v1.PermitRead
-	nil,                                    // 30: quern.v1.PeerServiceReadResponse.OthersEntry
-	nil,                                    // 31: quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	(*KeyServiceTotalRequest)(nil),         // 32: quern.v1.KeyServiceTotalRequest
-	(*ClusterNode)(nil),                    // 33: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 34: quern.v1.NodeActivity
+	(AttemptStatus)(0),                       // 0: quern.v1.AttemptStatus
+	(AttemptCause)(0),                        // 1: quern.v1.AttemptCause
+	(*PeerServiceReportAttemptRequest)(nil),  // 2: quern.v1.PeerServiceReportAttemptRequest
+	(*PeerServiceReportAttemptResponse)(nil), // 3: quern.v1.PeerServiceReportAttemptResponse
+	(*IntentAccess)(nil),                     // 4: quern.v1.IntentAccess
+	(*AttemptEnd)(nil),                       // 5: quern.v1.AttemptEnd
+	(*PeerServiceNoticesRequest)(nil),        // 6: quern.v1.PeerServiceNoticesRequest
+	(*PeerServiceNoticesResponse)(nil),       // 7: quern.v1.PeerServiceNoticesResponse
+	(*PeerServiceMaintainRequest)(nil),       // 8: quern.v1.PeerServiceMaintainRequest
+	(*BlockChange)(nil),                      // 9: quern.v1.BlockChange
+	(*PeerServiceMaintainResponse)(nil),      // 10: quern.v1.PeerServiceMaintainResponse
+	(*PeerServiceReadRequest)(nil),           // 11: quern.v1.PeerServiceReadRequest
+	(*PeerServiceReadResponse)(nil),          // 12: quern.v1.PeerServiceReadResponse
+	(*PartialTotal)(nil),                     // 13: quern.v1.PartialTotal
+	(*PartialGroup)(nil),                     // 14: quern.v1.PartialGroup
+	(*PeerServicePauseShardsRequest)(nil),    // 15: quern.v1.PeerServicePauseShardsRequest
+	(*PeerServicePauseShardsResponse)(nil),   // 16: quern.v1.PeerServicePauseShardsResponse
+	(*PeerServiceDescribeRequest)(nil),       // 17: quern.v1.PeerServiceDescribeRequest
+	(*PeerServiceDescribeResponse)(nil),      // 18: quern.v1.PeerServiceDescribeResponse
+	(*PeerLinks)(nil),                        // 19: quern.v1.PeerLinks
+	(*PeerLink)(nil),                         // 20: quern.v1.PeerLink
+	(*PeerSpeed)(nil),                        // 21: quern.v1.PeerSpeed
+	(*StuckInboxes)(nil),                     // 22: quern.v1.StuckInboxes
+	(*PeerServiceOfferRequest)(nil),          // 23: quern.v1.PeerServiceOfferRequest
+	(*ShardOffer)(nil),                       // 24: quern.v1.ShardOffer
+	(*PeerServiceOfferResponse)(nil),         // 25: quern.v1.PeerServiceOfferResponse
+	(*PeerServiceHighestRequest)(nil),        // 26: quern.v1.PeerServiceHighestRequest
+	(*PeerServiceHighestResponse)(nil),       // 27: quern.v1.PeerServiceHighestResponse
+	(*PeerServiceCopyRequest)(nil),           // 28: quern.v1.PeerServiceCopyRequest
+	(*CopiedRecord)(nil),                     // 29: quern.v1.CopiedRecord
+	(*PeerServiceCopyResponse)(nil),          // 30: quern.v1.PeerServiceCopyResponse
+	(*PeerServiceDeliverRequest)(nil),        // 31: quern.v1.PeerServiceDeliverRequest
+	(*PeerServiceDeliverResponse)(nil),       // 32: quern.v1.PeerServiceDeliverResponse
+	(*PeerBacklog)(nil),                      // 33: quern.v1.PeerBacklog
+	(*Permit)(nil),                           // 34: quern.v1.Permit
+	(*PermitRead)(nil),                       // 35: quern.v1.PermitRead
+	nil,                                      // 36: quern.v1.PeerServiceReadResponse.OthersEntry
+	nil,                                      // 37: quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	(*KeyServiceTotalRequest)(nil),           // 38: quern.v1.KeyServiceTotalRequest
+	(*ClusterNode)(nil),                      // 39: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                     // 40: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
-	3,  // 0: quern.v1.PeerServiceMaintainRequest.change_block:type_name -> quern.v1.BlockChange
-	5,  // 1: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
-	32, // 2: quern.v1.PeerServiceReadRequest.total:type_name -> quern.v1.KeyServiceTotalRequest
-	23, // 3: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
-	30, // 4: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
-	7,  // 5: quern.v1.PeerServiceReadResponse.total:type_name -> quern.v1.PartialTotal
-	8,  // 6: quern.v1.PartialTotal.groups:type_name -> quern.v1.PartialGroup
-	33, // 7: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	34, // 8: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
-	16, // 9: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
-	15, // 10: quern.v1.PeerServiceDescribeResponse.speed:type_name -> quern.v1.PeerSpeed
-	13, // 11: quern.v1.PeerServiceDescribeResponse.links:type_name -> quern.v1.PeerLinks
-	14, // 12: quern.v1.PeerLinks.links:type_name -> quern.v1.PeerLink
-	18, // 13: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
-	23, // 14: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
-	25, // 15: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
-	31, // 16: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	27, // 17: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
-	29, // 18: quern.v1.Permit.reads:type_name -> quern.v1.PermitRead
-	6,  // 19: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
-	17, // 20: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	20, // 21: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	22, // 22: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	25, // 23: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	11, // 24: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	9,  // 25: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	5,  // 26: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
-	2,  // 27: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
-	0,  // 28: quern.v1.PeerService.Notices:input_type -> quern.v1.PeerServiceNoticesRequest
-	19, // 29: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	21, // 30: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	24, // 31: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	26, // 32: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	12, // 33: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	10, // 34: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	6,  // 35: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
-	4,  // 36: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
-	1,  // 37: quern.v1.PeerService.Notices:output_type -> quern.v1.PeerServiceNoticesResponse
-	29, // [29:38] is the sub-list for method output_type
-	20, // [20:29] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	4,  // 0: quern.v1.PeerServiceReportAttemptRequest.log:type_name -> quern.v1.IntentAccess
+	5,  // 1: quern.v1.PeerServiceReportAttemptRequest.end:type_name -> quern.v1.AttemptEnd
+	0,  // 2: quern.v1.PeerServiceReportAttemptResponse.status:type_name -> quern.v1.AttemptStatus
+	1,  // 3: quern.v1.AttemptEnd.cause:type_name -> quern.v1.AttemptCause
+	9,  // 4: quern.v1.PeerServiceMaintainRequest.change_block:type_name -> quern.v1.BlockChange
+	11, // 5: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
+	38, // 6: quern.v1.PeerServiceReadRequest.total:type_name -> quern.v1.KeyServiceTotalRequest
+	29, // 7: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
+	36, // 8: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
+	13, // 9: quern.v1.PeerServiceReadResponse.total:type_name -> quern.v1.PartialTotal
+	14, // 10: quern.v1.PartialTotal.groups:type_name -> quern.v1.PartialGroup
+	39, // 11: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	40, // 12: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	22, // 13: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
+	21, // 14: quern.v1.PeerServiceDescribeResponse.speed:type_name -> quern.v1.PeerSpeed
+	19, // 15: quern.v1.PeerServiceDescribeResponse.links:type_name -> quern.v1.PeerLinks
+	20, // 16: quern.v1.PeerLinks.links:type_name -> quern.v1.PeerLink
+	24, // 17: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
+	29, // 18: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
+	31, // 19: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
+	37, // 20: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	33, // 21: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
+	35, // 22: quern.v1.Permit.reads:type_name -> quern.v1.PermitRead
+	12, // 23: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
+	23, // 24: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	26, // 25: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	28, // 26: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	31, // 27: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	17, // 28: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	15, // 29: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	11, // 30: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	8,  // 31: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
+	6,  // 32: quern.v1.PeerService.Notices:input_type -> quern.v1.PeerServiceNoticesRequest
+	2,  // 33: quern.v1.PeerService.ReportAttempt:input_type -> quern.v1.PeerServiceReportAttemptRequest
+	25, // 34: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	27, // 35: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	30, // 36: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	32, // 37: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	18, // 38: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	16, // 39: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	12, // 40: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	10, // 41: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
+	7,  // 42: quern.v1.PeerService.Notices:output_type -> quern.v1.PeerServiceNoticesResponse
+	3,  // 43: quern.v1.PeerService.ReportAttempt:output_type -> quern.v1.PeerServiceReportAttemptResponse
+	34, // [34:44] is the sub-list for method output_type
+	24, // [24:34] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_peer_proto_init() }
@@ -2408,7 +2952,7 @@ func file_quern_v1_peer_proto_init() {
 	file_quern_v1_activity_proto_init()
 	file_quern_v1_cluster_proto_init()
 	file_quern_v1_key_proto_init()
-	file_quern_v1_peer_proto_msgTypes[2].OneofWrappers = []any{
+	file_quern_v1_peer_proto_msgTypes[6].OneofWrappers = []any{
 		(*PeerServiceMaintainRequest_EraseSessionsAfterMs)(nil),
 		(*PeerServiceMaintainRequest_Compact)(nil),
 		(*PeerServiceMaintainRequest_Migrate)(nil),
@@ -2416,19 +2960,20 @@ func file_quern_v1_peer_proto_init() {
 		(*PeerServiceMaintainRequest_ReadOnly)(nil),
 		(*PeerServiceMaintainRequest_ChangeBlock)(nil),
 	}
-	file_quern_v1_peer_proto_msgTypes[22].OneofWrappers = []any{}
+	file_quern_v1_peer_proto_msgTypes[26].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   32,
+			NumEnums:      2,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_quern_v1_peer_proto_goTypes,
 		DependencyIndexes: file_quern_v1_peer_proto_depIdxs,
+		EnumInfos:         file_quern_v1_peer_proto_enumTypes,
 		MessageInfos:      file_quern_v1_peer_proto_msgTypes,
 	}.Build()
 	File_quern_v1_peer_proto = out.File

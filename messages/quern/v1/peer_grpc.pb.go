@@ -19,15 +19,16 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	PeerService_Offer_FullMethodName       = "/quern.v1.PeerService/Offer"
-	PeerService_Highest_FullMethodName     = "/quern.v1.PeerService/Highest"
-	PeerService_Copy_FullMethodName        = "/quern.v1.PeerService/Copy"
-	PeerService_Deliver_FullMethodName     = "/quern.v1.PeerService/Deliver"
-	PeerService_Describe_FullMethodName    = "/quern.v1.PeerService/Describe"
-	PeerService_PauseShards_FullMethodName = "/quern.v1.PeerService/PauseShards"
-	PeerService_Read_FullMethodName        = "/quern.v1.PeerService/Read"
-	PeerService_Maintain_FullMethodName    = "/quern.v1.PeerService/Maintain"
-	PeerService_Notices_FullMethodName     = "/quern.v1.PeerService/Notices"
+	PeerService_Offer_FullMethodName         = "/quern.v1.PeerService/Offer"
+	PeerService_Highest_FullMethodName       = "/quern.v1.PeerService/Highest"
+	PeerService_Copy_FullMethodName          = "/quern.v1.PeerService/Copy"
+	PeerService_Deliver_FullMethodName       = "/quern.v1.PeerService/Deliver"
+	PeerService_Describe_FullMethodName      = "/quern.v1.PeerService/Describe"
+	PeerService_PauseShards_FullMethodName   = "/quern.v1.PeerService/PauseShards"
+	PeerService_Read_FullMethodName          = "/quern.v1.PeerService/Read"
+	PeerService_Maintain_FullMethodName      = "/quern.v1.PeerService/Maintain"
+	PeerService_Notices_FullMethodName       = "/quern.v1.PeerService/Notices"
+	PeerService_ReportAttempt_FullMethodName = "/quern.v1.PeerService/ReportAttempt"
 )
 
 // PeerServiceClient is the client API for PeerService service.
@@ -60,6 +61,9 @@ type PeerServiceClient interface {
 	// Notices returns the keys of the records that the receiver has recently committed, for the
 	// sender's watched query methods.
 	Notices(ctx context.Context, in *PeerServiceNoticesRequest, opts ...grpc.CallOption) (*PeerServiceNoticesResponse, error)
+	// ReportAttempt tells the owner of a shard about an attempt of a task that the sender started
+	// while it owned the shard. A report may be repeated.
+	ReportAttempt(ctx context.Context, in *PeerServiceReportAttemptRequest, opts ...grpc.CallOption) (*PeerServiceReportAttemptResponse, error)
 }
 
 type peerServiceClient struct {
@@ -160,6 +164,16 @@ func (c *peerServiceClient) Notices(ctx context.Context, in *PeerServiceNoticesR
 	return out, nil
 }
 
+func (c *peerServiceClient) ReportAttempt(ctx context.Context, in *PeerServiceReportAttemptRequest, opts ...grpc.CallOption) (*PeerServiceReportAttemptResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PeerServiceReportAttemptResponse)
+	err := c.cc.Invoke(ctx, PeerService_ReportAttempt_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PeerServiceServer is the server API for PeerService service.
 // All implementations must embed UnimplementedPeerServiceServer
 // for forward compatibility.
@@ -190,6 +204,9 @@ type PeerServiceServer interface {
 	// Notices returns the keys of the records that the receiver has recently committed, for the
 	// sender's watched query methods.
 	Notices(context.Context, *PeerServiceNoticesRequest) (*PeerServiceNoticesResponse, error)
+	// ReportAttempt tells the owner of a shard about an attempt of a task that the sender started
+	// while it owned the shard. A report may be repeated.
+	ReportAttempt(context.Context, *PeerServiceReportAttemptRequest) (*PeerServiceReportAttemptResponse, error)
 	mustEmbedUnimplementedPeerServiceServer()
 }
 
@@ -226,6 +243,9 @@ func (UnimplementedPeerServiceServer) Maintain(context.Context, *PeerServiceMain
 }
 func (UnimplementedPeerServiceServer) Notices(context.Context, *PeerServiceNoticesRequest) (*PeerServiceNoticesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Notices not implemented")
+}
+func (UnimplementedPeerServiceServer) ReportAttempt(context.Context, *PeerServiceReportAttemptRequest) (*PeerServiceReportAttemptResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportAttempt not implemented")
 }
 func (UnimplementedPeerServiceServer) mustEmbedUnimplementedPeerServiceServer() {}
 func (UnimplementedPeerServiceServer) testEmbeddedByValue()                     {}
@@ -410,6 +430,24 @@ func _PeerService_Notices_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PeerService_ReportAttempt_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PeerServiceReportAttemptRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).ReportAttempt(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_ReportAttempt_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).ReportAttempt(ctx, req.(*PeerServiceReportAttemptRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // PeerService_ServiceDesc is the grpc.ServiceDesc for PeerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -452,6 +490,10 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Notices",
 			Handler:    _PeerService_Notices_Handler,
+		},
+		{
+			MethodName: "ReportAttempt",
+			Handler:    _PeerService_ReportAttempt_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

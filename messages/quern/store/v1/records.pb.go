@@ -1282,7 +1282,10 @@ type TaskRecord struct {
 	ReportsCancellation bool `protobuf:"varint,20,opt,name=reports_cancellation,json=reportsCancellation,proto3" json:"reports_cancellation,omitempty"`
 	// Such a task has been canceled. It stays until its attempt has returned, and its result has this
 	// field too.
-	Canceled      bool `protobuf:"varint,21,opt,name=canceled,proto3" json:"canceled,omitempty"`
+	Canceled bool `protobuf:"varint,21,opt,name=canceled,proto3" json:"canceled,omitempty"`
+	// In a cluster, the incarnation of the process that runs the latest attempt, until the end of that
+	// attempt is stored. The attempt may go on there after the shard has moved.
+	Runner        []byte `protobuf:"bytes,22,opt,name=runner,proto3" json:"runner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1457,6 +1460,13 @@ func (x *TaskRecord) GetCanceled() bool {
 	return false
 }
 
+func (x *TaskRecord) GetRunner() []byte {
+	if x != nil {
+		return x.Runner
+	}
+	return nil
+}
+
 // RepeatRecord makes a reminder periodic. MessageRecord.due_at_ms is the time of its current tick.
 type RepeatRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1617,7 +1627,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x04task\x18\x11 \x01(\v2\x1a.quern.store.v1.TaskRecordR\x04task\x124\n" +
 	"\x06repeat\x18\x12 \x01(\v2\x1c.quern.store.v1.RepeatRecordR\x06repeat\x12\x12\n" +
 	"\x04info\x18\x13 \x01(\fR\x04info\x12\x19\n" +
-	"\bstore_id\x18\x14 \x01(\fR\astoreId\"\x80\x05\n" +
+	"\bstore_id\x18\x14 \x01(\fR\astoreId\"\x98\x05\n" +
 	"\n" +
 	"TaskRecord\x12\x1d\n" +
 	"\n" +
@@ -1642,7 +1652,8 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"atMostOnce\x12\x14\n" +
 	"\x05tried\x18\x13 \x01(\bR\x05tried\x121\n" +
 	"\x14reports_cancellation\x18\x14 \x01(\bR\x13reportsCancellation\x12\x1a\n" +
-	"\bcanceled\x18\x15 \x01(\bR\bcanceled\"D\n" +
+	"\bcanceled\x18\x15 \x01(\bR\bcanceled\x12\x16\n" +
+	"\x06runner\x18\x16 \x01(\fR\x06runner\"D\n" +
 	"\fRepeatRecord\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x18\n" +
 	"\astarted\x18\x02 \x01(\bR\astartedB;Z9github.com/quern-io/quern/messages/quern/store/v1;storev1b\x06proto3"

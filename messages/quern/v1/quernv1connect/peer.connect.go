@@ -51,6 +51,9 @@ const (
 	PeerServiceMaintainProcedure = "/quern.v1.PeerService/Maintain"
 	// PeerServiceNoticesProcedure is the fully-qualified name of the PeerService's Notices RPC.
 	PeerServiceNoticesProcedure = "/quern.v1.PeerService/Notices"
+	// PeerServiceReportAttemptProcedure is the fully-qualified name of the PeerService's ReportAttempt
+	// RPC.
+	PeerServiceReportAttemptProcedure = "/quern.v1.PeerService/ReportAttempt"
 )
 
 // PeerServiceClient is a client for the quern.v1.PeerService service.
@@ -79,6 +82,9 @@ type PeerServiceClient interface {
 	// Notices returns the keys of the records that the receiver has recently committed, for the
 	// sender's watched query methods.
 	Notices(context.Context, *v1.PeerServiceNoticesRequest) (*v1.PeerServiceNoticesResponse, error)
+	// ReportAttempt tells the owner of a shard about an attempt of a task that the sender started
+	// while it owned the shard. A report may be repeated.
+	ReportAttempt(context.Context, *v1.PeerServiceReportAttemptRequest) (*v1.PeerServiceReportAttemptResponse, error)
 }
 
 // NewPeerServiceClient constructs a client for the quern.v1.PeerService service. By default, it
@@ -146,20 +152,27 @@ func NewPeerServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(peerServiceMethods.ByName("Notices")),
 			connect.WithClientOptions(opts...),
 		),
+		reportAttempt: connect.NewClient[v1.PeerServiceReportAttemptRequest, v1.PeerServiceReportAttemptResponse](
+			httpClient,
+			baseURL+PeerServiceReportAttemptProcedure,
+			connect.WithSchema(peerServiceMethods.ByName("ReportAttempt")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // peerServiceClient implements PeerServiceClient.
 type peerServiceClient struct {
-	offer       *connect.Client[v1.PeerServiceOfferRequest, v1.PeerServiceOfferResponse]
-	highest     *connect.Client[v1.PeerServiceHighestRequest, v1.PeerServiceHighestResponse]
-	copy        *connect.Client[v1.PeerServiceCopyRequest, v1.PeerServiceCopyResponse]
-	deliver     *connect.Client[v1.PeerServiceDeliverRequest, v1.PeerServiceDeliverResponse]
-	describe    *connect.Client[v1.PeerServiceDescribeRequest, v1.PeerServiceDescribeResponse]
-	pauseShards *connect.Client[v1.PeerServicePauseShardsRequest, v1.PeerServicePauseShardsResponse]
-	read        *connect.Client[v1.PeerServiceReadRequest, v1.PeerServiceReadResponse]
-	maintain    *connect.Client[v1.PeerServiceMaintainRequest, v1.PeerServiceMaintainResponse]
-	notices     *connect.Client[v1.PeerServiceNoticesRequest, v1.PeerServiceNoticesResponse]
+	offer         *connect.Client[v1.PeerServiceOfferRequest, v1.PeerServiceOfferResponse]
+	highest       *connect.Client[v1.PeerServiceHighestRequest, v1.PeerServiceHighestResponse]
+	copy          *connect.Client[v1.PeerServiceCopyRequest, v1.PeerServiceCopyResponse]
+	deliver       *connect.Client[v1.PeerServiceDeliverRequest, v1.PeerServiceDeliverResponse]
+	describe      *connect.Client[v1.PeerServiceDescribeRequest, v1.PeerServiceDescribeResponse]
+	pauseShards   *connect.Client[v1.PeerServicePauseShardsRequest, v1.PeerServicePauseShardsResponse]
+	read          *connect.Client[v1.PeerServiceReadRequest, v1.PeerServiceReadResponse]
+	maintain      *connect.Client[v1.PeerServiceMaintainRequest, v1.PeerServiceMaintainResponse]
+	notices       *connect.Client[v1.PeerServiceNoticesRequest, v1.PeerServiceNoticesResponse]
+	reportAttempt *connect.Client[v1.PeerServiceReportAttemptRequest, v1.PeerServiceReportAttemptResponse]
 }
 
 // Offer calls quern.v1.PeerService.Offer.
@@ -243,6 +256,15 @@ func (c *peerServiceClient) Notices(ctx context.Context, req *v1.PeerServiceNoti
 	return nil, err
 }
 
+// ReportAttempt calls quern.v1.PeerService.ReportAttempt.
+func (c *peerServiceClient) ReportAttempt(ctx context.Context, req *v1.PeerServiceReportAttemptRequest) (*v1.PeerServiceReportAttemptResponse, error) {
+	response, err := c.reportAttempt.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // PeerServiceHandler is an implementation of the quern.v1.PeerService service.
 type PeerServiceHandler interface {
 	// Offer announces that the sender will release shards to the receiver, which may then acquire
@@ -269,6 +291,9 @@ type PeerServiceHandler interface {
 	// Notices returns the keys of the records that the receiver has recently committed, for the
 	// sender's watched query methods.
 	Notices(context.Context, *v1.PeerServiceNoticesRequest) (*v1.PeerServiceNoticesResponse, error)
+	// ReportAttempt tells the owner of a shard about an attempt of a task that the sender started
+	// while it owned the shard. A report may be repeated.
+	ReportAttempt(context.Context, *v1.PeerServiceReportAttemptRequest) (*v1.PeerServiceReportAttemptResponse, error)
 }
 
 // NewPeerServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -332,6 +357,12 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(peerServiceMethods.ByName("Notices")),
 		connect.WithHandlerOptions(opts...),
 	)
+	peerServiceReportAttemptHandler := connect.NewUnaryHandlerSimple(
+		PeerServiceReportAttemptProcedure,
+		svc.ReportAttempt,
+		connect.WithSchema(peerServiceMethods.ByName("ReportAttempt")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/quern.v1.PeerService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case PeerServiceOfferProcedure:
@@ -352,6 +383,8 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 			peerServiceMaintainHandler.ServeHTTP(w, r)
 		case PeerServiceNoticesProcedure:
 			peerServiceNoticesHandler.ServeHTTP(w, r)
+		case PeerServiceReportAttemptProcedure:
+			peerServiceReportAttemptHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -395,4 +428,8 @@ func (UnimplementedPeerServiceHandler) Maintain(context.Context, *v1.PeerService
 
 func (UnimplementedPeerServiceHandler) Notices(context.Context, *v1.PeerServiceNoticesRequest) (*v1.PeerServiceNoticesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.PeerService.Notices is not implemented"))
+}
+
+func (UnimplementedPeerServiceHandler) ReportAttempt(context.Context, *v1.PeerServiceReportAttemptRequest) (*v1.PeerServiceReportAttemptResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.PeerService.ReportAttempt is not implemented"))
 }
