@@ -41,7 +41,8 @@
 //
 // Other grains start and cancel tasks and periodic reminders. Some of the tasks ignore their context,
 // and keep writing to their grain after a cancellation or a move. After the faults, a node is
-// restarted or drained during tasks, each of which must run once and deliver one result.
+// restarted or drained, so that shards move under running attempts. Each must run once, and its writes and
+// its result must be applied once.
 //
 // Further tasks take a lock, and make guarded writes. Their attempts fail or overlap. Each attempt must have a
 // token of its own, and each task must write once.
@@ -201,7 +202,7 @@
 // process. The tag system adds fixed seeds for all variations. Neither tier requires that a run takes a
 // rare path. The tag long runs new seeds. It also chooses seeds until they have taken every path that
 // the variations exist for, and have run every sort of command in a batch. Finally, it plants bugs in a
-// standalone node and in the joints of a cluster, to show that the checks can fail.
+// standalone node and in the joints and the tasks of a cluster, to show that the checks can fail.
 //
 // # Reproducing a failure
 //

@@ -91,7 +91,7 @@ func allGoals() (goals []*goal) {
 	add(func(p plan) bool { return p.uses(crowding) && p.uses(favorsJoints) }, costlyTransaction)
 	add(func(p plan) bool { return p.uses(mixedWorkflows) }, blockedRun)
 	add(func(plan) bool { return true }, compensatedRun, revivedJob, fullQueue)
-	add(func(plan) bool { return true }, calmStop, movedMoney, tokenTakenOver)
+	add(func(plan) bool { return true }, calmStop, movedResult, movedMoney, tokenTakenOver)
 	for _, name := range batchCases() {
 		goals = append(goals, &goal{
 			name:    name + " in a batch",

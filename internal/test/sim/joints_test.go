@@ -91,6 +91,14 @@ func (p *process) watchJoints(cfg *actors.Config) {
 
 func (s *jointStore) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
 	w := s.process.world
+	if w.keepsMovedTask {
+		batches = slices.Clone(batches)
+		if at := w.stops.keepMovedTask(s.process.machine, batches); at >= 0 {
+			verdicts := s.checkedReads.Commit(ctx, batches)
+			verdicts[at] = storage.Verdict{Status: storage.Unclear, Err: context.DeadlineExceeded}
+			return verdicts
+		}
+	}
 	first := slices.IndexFunc(batches, func(b storage.Batch) bool { return b.Joint != 0 })
 	if first < 0 || s.process.dead.Load() {
 		return s.checkedReads.Commit(ctx, batches)

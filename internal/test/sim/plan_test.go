@@ -36,6 +36,8 @@ type plan struct {
 	idleFrom time.Duration
 	// tearsJoints plants a bug: the replicated store gets the batches of a joint as independent ones.
 	tearsJoints bool
+	// keepsMovedTask plants a bug: one commit that has the result of a moved attempt does not delete the task, and seems to fail.
+	keepsMovedTask bool
 	// losesEntries plants a bug: each read of a global index lacks its first key.
 	losesEntries bool
 	// keepsRows plants a bug: a lookup in memory repeats the first value that it has found for its key.

@@ -82,6 +82,23 @@ func TestTornJointsAreNoticed(t *testing.T) {
 	t.Errorf("not noticed in %d runs", enough)
 }
 
+// TestRepeatedResultsAreNoticed checks that a cluster's seeds notice a moved attempt whose result is applied twice.
+func TestRepeatedResultsAreNoticed(t *testing.T) {
+	const enough = 5
+	var p plan
+	for run := 1; run <= enough; run++ {
+		p = findPlan(p.seed+1, func(p plan) bool { return p.lanes == 0 })
+		p.keepsMovedTask = true
+		for _, violation := range runHere(t, p, io.Discard, func() {}).Violations {
+			if strings.Contains(violation, "the result of its task twice") {
+				t.Logf("noticed in run %d: %s", run, violation)
+				return
+			}
+		}
+	}
+	t.Errorf("not noticed in %d runs", enough)
+}
+
 // TestRepeatedCarryoverIsNoticed checks that the stations notice a message that is applied twice from a parcel.
 func TestRepeatedCarryoverIsNoticed(t *testing.T) {
 	noticeAtStations(t, bug{store: forgetCarried}, "arrived instead of")
