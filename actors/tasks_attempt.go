@@ -100,7 +100,7 @@ const (
 var (
 	errTaskCanceled = fmt.Errorf("%w: the task was canceled (%w)", context.Canceled, failure.Canceled)
 	errTaskStopping = fmt.Errorf("%w: the node is stopping, and the task will run again (%w)", context.Canceled, failure.Stopping)
-	errTaskMoving   = fmt.Errorf("%w: the shard is moving or reloading, and the task will run again (%w)", context.Canceled, failure.Moving)
+	errTaskMoving   = fmt.Errorf("%w: the node has lost the shard or is reloading it, and the task will run again (%w)", context.Canceled, failure.Moving)
 )
 
 // newAttempt registers an attempt, which takes over a slot from the caller.

@@ -96,7 +96,7 @@ func (m *method) start(t AnyTurn, in unsafe.Pointer, rules taskRules, options []
 // AtMostOnce returns a copy of the task whose function is never called a second time, for a system that takes no
 // idempotency key. Declare it with the mark "//quern:with AtMostOnce()".
 //
-// Whatever the function returns ends the task, even [Later]. If a crash, a shutdown or a shard move interrupts the attempt, the
+// Whatever the function returns ends the task, even [Later]. If the attempt is interrupted, as by a crash, the
 // task ends with OUTCOME_UNKNOWN. So does a task that a restore or an import has brought back, because it may have run since.
 // A limit of more than one attempt fails the turn that starts the task.
 func (task Task[Q, A]) AtMostOnce() Task[Q, A] {
@@ -129,7 +129,7 @@ func AfterTimeouts(n int) SendOption { return SendOption{is: optionTimeouts, num
 // Attempts ends a task when n of its attempts have failed; n must be at least 1. The task's
 // [Result] then has the error of the last attempt. By default there is no limit.
 //
-// An attempt that is interrupted by a crash, a shutdown or a shard move does not count as failed, so
+// An attempt that is interrupted, as by a crash or a shutdown, does not count as failed, so
 // a task may run more than n times; see [Task.AtMostOnce]. Nor does one that returns [Later], or that fails because Quern
 // has turned away one of its calls, as it does in read-only mode. A task that keeps crashing its node
 // is delayed, or parked until an operator retries it, regardless of n.
@@ -165,8 +165,8 @@ type Result[Q, A any] struct {
 }
 
 // TaskTurn is passed to each attempt of a task. TaskTurn implements context.Context. The context is
-// done when the attempt times out, when the task is canceled, when the node loses the grain's shard
-// or stops, and when the attempt has returned. It has a deadline only with [Timeout]. The methods of TaskTurn are safe for concurrent use.
+// done when the attempt times out, when the task is canceled, when the node stops or loses the grain's shard
+// without a handover, and when the attempt has returned. A planned move of the shard does not end it. It has a deadline only with [Timeout]. The methods of TaskTurn are safe for concurrent use.
 //
 // Test context.Cause with errors.Is to learn why the context is done. After failure.Canceled, the task
 // is over. After failure.Stopping or failure.Moving, it will run again. In these three cases, the
@@ -254,8 +254,8 @@ func (t *TaskTurn) asCaller() *quernv1.GrainCaller {
 
 // OnTask binds a task to its code. The function "run" is one attempt. It runs on its own goroutine,
 // may block, and should return when t is done. If it returns a failure.Refusal, the task ends. Any
-// other error, or a panic, fails only the attempt. Attempts of one task can overlap after a shard
-// move.
+// other error, or a panic, fails only the attempt. Attempts of one task can overlap after an
+// interruption.
 //
 // The function "done" receives the task's result in a turn of the grain. If that function returns
 // an error, its changes are rolled back and it is retried like the handler of a message; the task

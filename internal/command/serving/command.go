@@ -77,7 +77,7 @@ type Command struct {
 	Paused        bool           `env:"QUERN_PAUSED" help:"Pause messages, reminders and tasks in the shards that this node acquires, until you run 'quern grain resume'."`
 	AcceptTypes   bool           `env:"QUERN_ACCEPT_TYPES" help:"Start even if the types of the kinds may misread or lose stored data."`
 	StartGrace    time.Duration  `env:"QUERN_START_GRACE" placeholder:"D" help:"How long /readyz waits for the program's Start to return; negative for not at all (default: 2m)."`
-	DrainTimeout  time.Duration  `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long to wait for calls in progress during shutdown."`
+	DrainTimeout  time.Duration  `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long to wait for calls and tasks in progress during shutdown."`
 	LogFormat     string         `default:"text" enum:"text,json" env:"QUERN_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json."`
 	LogLevel      slog.Level     `default:"info" env:"QUERN_LOG_LEVEL" placeholder:"LEVEL" suggest:"debug,info,warn,error" help:"Minimum level to log: debug, info, warn or error."`
 	Config        settingsFile   `env:"QUERN_CONFIG" placeholder:"FILE" help:"YAML configuration file whose keys are the names of these flags."`
