@@ -105,7 +105,7 @@ func (ts *tasks) note(transition taskTransition) {
 // encode assigns the transitions since the last commit to the commit that is starting. The records belong
 // to the inboxes, which have been encoded already.
 func (ts *tasks) encode() {
-	if !ts.shard.rt.durable { // tasks.advance applies the transitions
+	if !ts.shard.rt.durable { // tasks.applyEarly applies the transitions
 		return
 	}
 	for _, transition := range ts.changed {
@@ -125,6 +125,13 @@ func (ts *tasks) committed() {
 	ts.queue.committed()
 	ts.proof.committed()
 	ts.apply(&ts.committing)
+}
+
+// applyEarly carries out the transitions if the store is not durable. Like replies, attempts do not wait for such a store.
+func (ts *tasks) applyEarly() {
+	if len(ts.changed) > 0 && !ts.shard.rt.durable {
+		ts.apply(&ts.changed)
+	}
 }
 
 // apply carries out a list of transitions, and empties the list. Claims go last, because an attempt may

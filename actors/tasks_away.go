@@ -74,7 +74,9 @@ func (as *awayAttempts) add(w *awayAttempt) {
 func (as *awayAttempts) remove(w *awayAttempt) {
 	as.mu.Lock()
 	defer as.mu.Unlock()
-	delete(as.all, w.id)
+	if as.all[w.id] == w { // the number of a lost claim is used again
+		delete(as.all, w.id)
+	}
 }
 
 func (as *awayAttempts) empty() bool {
@@ -116,11 +118,8 @@ type awayAttempt struct {
 	logPages int
 }
 
-// mayLeave reports whether an attempt has anything to report to the next owner. One that has not begun must not: its
-// claim may not be durable, and another attempt may then get its number.
-func (a *taskAttempt) mayLeave() bool {
-	return a.hasRunner && a.stage >= attemptRunning && !a.activation.owner.rt.stopsTasks()
-}
+// mayLeave reports whether the next owner may expect an attempt, and this node can still report it.
+func (a *taskAttempt) mayLeave() bool { return a.hasRunner && !a.activation.owner.rt.stopsTasks() }
 
 // leave takes an attempt from an activation that is ending.
 func (ts *tasks) leave(a *taskAttempt) {
@@ -130,6 +129,9 @@ func (ts *tasks) leave(a *taskAttempt) {
 	a.run.MayOmitKeys.Store(false) // only a write with a key is sent again after a broken connection
 	a.away.Store(w)
 	switch {
+	case a.stage == attemptClaimed: // not as untried: if the claim is lost, the report may be taken for that of a later attempt
+		a.releaseSlot(false)
+		w.setEnd(&interruption)
 	case a.stage != attemptRunning:
 		a.releaseSlot(false) // in case it was canceled before it began
 		w.setEnd(new(a.end))

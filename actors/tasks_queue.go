@@ -171,10 +171,8 @@ func (ts *tasks) entryBytes(g *grain, msg *message) int {
 
 // advance starts waiting tasks for as long as slots are free. It is called at the end of a batch.
 func (ts *tasks) advance() {
-	s, q := ts.shard, &ts.queue
-	if len(ts.changed) > 0 && !s.rt.durable { // like replies, attempts do not wait for a store that is not durable
-		ts.apply(&ts.changed)
-	}
+	q := &ts.queue
+	ts.applyEarly()
 	if (!q.more && len(q.subqueues) == 0) || !ts.mayStart() {
 		return
 	}

@@ -48,6 +48,10 @@ func (r *Runtime) tasksAreOverdue() bool {
 
 // FinishTasks calls EndTasks until that returns true or ctx is done. It then gives up the attempts whose shards have moved.
 func (r *Runtime) FinishTasks(ctx context.Context) {
+	if !r.EndTasks() {
+		running, _ := r.taskSlots.Counts()
+		r.log.InfoContext(ctx, "waiting for running tasks", slog.Int("tasks", running))
+	}
 	for !r.EndTasks() && wake.After(finishPoll, ctx.Done()) {
 	}
 	r.away.giveUp()

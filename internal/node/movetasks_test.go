@@ -563,6 +563,42 @@ func TestAMovedAttemptGoesOnDuringAPause(t *testing.T) {
 	})
 }
 
+// TestNoAttemptIsLeftBehindByAMove starts tasks all the time, so that the moves find attempts in every stage.
+func TestNoAttemptIsLeftBehindByAMove(t *testing.T) {
+	t.Parallel()
+	for _, store := range []string{node.StoreReplicated, node.StoreMemory} {
+		t.Run(store, func(t *testing.T) {
+			t.Parallel()
+			inTheater(t, store, "", func(w *theater) {
+				const tasks = 300
+				owner := w.show("k").Node
+				var drain sync.WaitGroup
+				drain.Go(func() {
+					if err := w.via().SetNodeState(w.Context(), owner, "draining"); err != nil {
+						w.Error(err)
+					}
+				})
+				for i := range tasks {
+					drain.Go(func() {
+						if _, err := beginSpeech.Call(w.Context(), w.nodes[owner], fmt.Sprint("{k}", i), speech{Once: true}); err != nil {
+							w.Error(err)
+						}
+					})
+					w.pass(250 * time.Microsecond)
+				}
+				drain.Wait()
+				w.pass(time.Second)
+				for i := range tasks {
+					w.wantWhole(fmt.Sprint("{k}", i), 0)
+				}
+				if last := w.performances(fmt.Sprint("{k}", tasks-1))[0]; last.node == owner {
+					w.Error("the shard has not moved while the tasks were started")
+				}
+			})
+		})
+	}
+}
+
 func TestAMoveInterruptsAttemptsBesideThePreviousRelease(t *testing.T) {
 	t.Parallel()
 	inTheater(t, node.StoreReplicated, previous, func(w *theater) {
