@@ -509,12 +509,15 @@ func TestACancellationReachesAMovedAttempt(t *testing.T) {
 func TestACanceledAttemptIsAwaitedAfterAMove(t *testing.T) {
 	t.Parallel()
 	inTheater(t, node.StoreReplicated, "", func(w *theater) {
-		must(w, beginSpeech.Call, "k", speech{Silence: 4, Deaf: true, Reports: true})
+		must(w, beginSpeech.Call, "k", speech{Words: 4, Deaf: true, Reports: true})
 		must(w, hush.Call, "k", false)
 		w.move()
 		w.want("k", 1)
 		w.pass(2 * time.Second)
 		w.want("k", 1, "CANCELED")
+		if words := w.show("k").Words; len(words) > 0 {
+			w.Errorf("the canceled attempt has written %d words", len(words))
+		}
 	})
 }
 
