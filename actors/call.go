@@ -105,6 +105,7 @@ type rare struct {
 	idempotencyKey string
 	keptFor        string        // the message whose handler made the call; see Operation.KeptFor
 	hash           kind.Hash     // hash of the request, if there is an idempotency key
+	request        kind.Request  // see kind.Turn.Request
 	decoding       *lateDecoding // nil unless the hash is still missing; see suspects_requests.go
 	guard          *handles.Guard
 	readGuard      *handles.Guard // takes the place of guard for a read

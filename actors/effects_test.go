@@ -17,7 +17,7 @@ import (
 // field is an effect.
 var turnInputs = []string{
 	"Face", "ReadOnly", "Outside", "Observer", "Decoded", "Identity", "Due", "Message", "Info", "From", "Seq",
-	"Returned", "Result", "Ended", "Cold", "MayWait", "WaitingSince", "Overtakes", "Schedule", "Expired",
+	"Returned", "Result", "Ended", "Cold", "MayWait", "WaitingSince", "Overtakes", "Schedule", "Expired", "Request",
 	"Entries", // a copy of effects.entries
 }
 

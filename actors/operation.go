@@ -199,23 +199,19 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	if in, ok := op.Command.(*quernv1.HoldRequest); ok {
 		return r.fillHold(op, in, index)
 	}
-	var (
-		hash     kind.Hash
-		steps    []Step
-		decoding *lateDecoding
-	)
+	var seen inspection
 	keyed := op.IdempotencyKey != "" && (op.Info.NeedsResult() || !r.kinds[index].isRepeatable(op.Command))
 	if keyed || r.kinds[index].composer != nil {
 		var err error
-		if hash, steps, decoding, err = r.inspect(op, index); err != nil {
+		if seen, err = r.inspect(op, index); err != nil {
 			return nil, err
 		}
 	}
 	c := r.pools.calls.get()
 	c.userCode, c.kindIndex = r.kinds[index].userCode, index
-	c.hash = hash
-	c.decoding = decoding
-	c.steps = steps
+	c.hash, c.request = seen.hash, seen.request
+	c.decoding = seen.decoding
+	c.steps = seen.steps
 	c.readOnly = op.ReadOnly
 	if op.Session.ID != "" {
 		c.session, c.memo = op.Session, op.Memo
@@ -224,7 +220,7 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	c.command = op.Command
 	c.reply = op.Reply
 	c.info = op.Info
-	if steps != nil && !r.kinds.gathers(index) {
+	if c.steps != nil && !r.kinds.gathers(index) {
 		c.txn = r.newTransaction(c)
 		c.userCode = c.txn.calls
 		if keyed {
@@ -265,34 +261,42 @@ func (r *Runtime) newRequest(op *Operation, index int, w work, method string, co
 	return c
 }
 
+// inspection has the values for the fields of a call that have the same names.
+type inspection struct {
+	hash     kind.Hash
+	request  kind.Request
+	steps    []Step
+	decoding *lateDecoding // if it is not nil, the hash is left to the shard
+}
+
 // inspect hashes the request of an operation that has an idempotency key, and splits a Composer's
 // command into steps. Hashing and splitting both run the kind's code on the caller's goroutine, so
 // inspect recovers from a panic and fails only this operation.
-// If decoding is not nil, the hash is left to the shard.
-func (r *Runtime) inspect(op *Operation, index int) (hash kind.Hash, steps []Step, decoding *lateDecoding, err error) {
+func (r *Runtime) inspect(op *Operation, index int) (seen inspection, err error) {
 	defer r.recoverRequest(op, &err)
 	if composer := r.kinds[index].composer; composer != nil {
-		steps, err = r.compose(composer, op.Key, op.Command, op.Reply)
+		seen.steps, err = r.compose(composer, op.Key, op.Command, op.Reply)
 	} else if k := r.kinds[index].restricter; k != nil && !op.Info.FromGrain() {
 		// A stored result is returned without a turn, in which the kind would refuse the caller.
 		err = k.RefuseClient(op.Command)
 	}
 	if err != nil {
-		return hash, nil, nil, err
+		return seen, err
 	}
-	if r.decodesLate(op, steps) {
-		return hash, steps, new(lateDecoding), nil
+	if r.decodesLate(op, seen.steps) {
+		seen.decoding = new(lateDecoding)
+		return seen, nil
 	}
-	hash, err = r.decodeRequests(op, index, steps)
-	return hash, steps, nil, err
+	seen.hash, seen.request, err = r.decodeRequests(op, index, seen.steps)
+	return seen, err
 }
 
 // decodeRequests is the part of inspect that runs the program's unmarshalers. It checks that the caller may run the
 // steps, and returns the hash if the operation has an idempotency key.
-func (r *Runtime) decodeRequests(op *Operation, index int, steps []Step) (kind.Hash, error) {
+func (r *Runtime) decodeRequests(op *Operation, index int, steps []Step) (kind.Hash, kind.Request, error) {
 	err := r.kinds.refuseSteps(op.Info, steps)
 	if err != nil || op.IdempotencyKey == "" {
-		return kind.Hash{}, err
+		return kind.Hash{}, nil, err
 	}
 	return r.hash(op, index, steps)
 }

@@ -49,7 +49,7 @@ func (sp *suspects) ensureHash(c *call) (err error) {
 	r := sp.shard.rt
 	op := Operation{Kind: r.kinds[c.kindIndex].kind.Name(), Key: c.key, Method: c.method, Command: c.command, IdempotencyKey: c.idempotencyKey, Info: c.info}
 	defer r.recoverRequest(&op, &err)
-	c.hash, err = r.hash(&op, c.kindIndex, nil)
+	c.hash, _, err = r.hash(&op, c.kindIndex, nil)
 	if err == nil {
 		c.decoding = nil
 	}
@@ -124,7 +124,7 @@ func (sp *suspects) beginDecoding(c *call) {
 		})
 		do(func() {
 			defer s.rt.recoverRequest(&op, &result.err)
-			result.hash, result.err = s.rt.decodeRequests(&op, index, steps)
+			result.hash, _, result.err = s.rt.decodeRequests(&op, index, steps)
 		})
 	}()
 }

@@ -207,6 +207,7 @@ func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (cha
 	}()
 	s.turnArg.Enter(g.key)
 	if r := c.runner; r != nil {
+		s.turnArg.Request = r.bound.request
 		changed, err = r.method.code.Apply(g.state, &s.turnArg, r.bound.body, &r.cmd.Reply)
 		if s.indexes.maintains(g) && err == nil {
 			err = s.effects.list(g, nil, changed)
@@ -214,6 +215,7 @@ func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (cha
 	} else {
 		s.turnArg.ReadOnly = c.readOnly
 		s.turnArg.Info = c.info
+		s.turnArg.Request = c.request
 		if !c.plain || s.turnArg.Identity.Of != "" || s.turnArg.Ended != nil {
 			s.introduce(c)
 		}

@@ -240,11 +240,15 @@ func (c *coder) decodeRequest(b []byte, at unsafe.Pointer, as encoding, rules pl
 	case !c.message:
 		return c.plan.DecodeRequest(b, at, rules)
 	}
-	err = decodeMessageJSON(b, c.asMessage(at), rules == plan.Strict)
+	err = decodeMessageJSON(b, c.asMessage(at), rules != plan.Lenient) // success saves the search for unknown members
+	complete = err == nil && rules != plan.Lenient
+	if err != nil && rules == plan.Exact {
+		err = decodeMessageJSON(b, c.asMessage(at), false)
+	}
 	if err == nil && rules != plan.Lenient && bytes.Contains(b, []byte("null")) {
 		err = plan.NullError(c.findGap(b, nil, plan.Gap.IsNull))
 	}
-	return rules == plan.Strict, err
+	return complete, err
 }
 
 // hasData reports whether the type has more than one value.

@@ -161,13 +161,16 @@ const smallMessage = 256
 // handle decodes a request and runs the handler. It returns the address of the reply, which is valid
 // until t is used again.
 func (h *handler) handle(s *state, t *Turn, q *command, as encoding) (unsafe.Pointer, error) {
-	var in unsafe.Pointer
-	if h.request.message && !h.keeps && len(q.GetRequest()) <= smallMessage {
-		in = t.request.message(h.request)
-	} else {
-		in = t.request.zero(h.request)
+	in, err := h.takeDecoded(s, t.turn, q)
+	if in == nil {
+		if h.request.message && !h.keeps && len(q.GetRequest()) <= smallMessage {
+			in = t.request.message(h.request)
+		} else {
+			in = t.request.zero(h.request)
+		}
+		err = h.accept(s, q, in, as, t.turn.Message)
 	}
-	if err := h.accept(s, q, in, as, t.turn.Message); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	if t.turn.Decoded != nil {
@@ -202,11 +205,9 @@ func (m *method) appendReply(b []byte, out unsafe.Pointer, as encoding) ([]byte,
 // missing or unknown input of a call for zero. The sender of a message cannot correct it, so that gets only the check of
 // checkMessage.
 func (m *method) accept(s *state, q *command, in unsafe.Pointer, as encoding, isMessage bool) error {
-	rules := plan.Exact
-	if q.GetStrict() {
-		rules = plan.Strict
-	} else if isMessage {
-		rules = plan.Lenient
+	rules := rulesOf(q, plan.Exact)
+	if isMessage {
+		rules = rulesOf(q, plan.Lenient)
 	}
 	complete, err := m.request.decodeRequest(q.GetRequest(), in, as, rules)
 	if rules == plan.Lenient && (err != nil || !complete) { // an unknown member also explains an error
@@ -224,6 +225,14 @@ func (m *method) accept(s *state, q *command, in unsafe.Pointer, as encoding, is
 	}
 }
 
+// rulesOf returns the given rules, unless the command is strict.
+func rulesOf(q *command, usual plan.Rules) plan.Rules {
+	if q.GetStrict() {
+		return plan.Strict
+	}
+	return usual
+}
+
 // take is like accept, but returns the address of a new value, and the encoding that the caller chose.
 func (m *method) take(s *state, q *command, isMessage bool) (in unsafe.Pointer, as encoding, err error) {
 	if as, err = m.request.form(q.GetEncoding()); err != nil {
@@ -239,12 +248,8 @@ func (m *method) decode(q *command, into *room) (in unsafe.Pointer, as encoding,
 	if as, err = m.request.form(q.GetEncoding()); err != nil {
 		return nil, as, m.invalidRequest(err)
 	}
-	rules := plan.Lenient
-	if q.GetStrict() {
-		rules = plan.Strict
-	}
 	in = into.zero(m.request)
-	if _, err = m.request.decodeRequest(q.GetRequest(), in, as, rules); err != nil {
+	if _, err = m.request.decodeRequest(q.GetRequest(), in, as, rulesOf(q, plan.Lenient)); err != nil {
 		return nil, as, m.undecodable(q, as, err)
 	}
 	return in, as, nil

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
+	"slices"
 	"sync"
 	"unsafe"
 
@@ -19,15 +20,24 @@ import (
 
 // Hash implements kind.Hasher. A request has the same hash whether it arrives as JSON, as protobuf
 // or as a Go value, and under either name of a renamed kind.
-func (m *machine) Hash(request proto.Message) (hash kind.Hash, err error) {
+func (m *machine) Hash(request proto.Message) (kind.Hash, error) { return m.hash(request, nil) }
+
+// HashForTurn implements kind.Hasher.
+func (m *machine) HashForTurn(request proto.Message) (hash kind.Hash, decoded kind.Request, err error) {
+	hash, err = m.hash(request, &decoded)
+	return hash, decoded, err
+}
+
+// hash may set the decoded request, unless that argument is nil.
+func (m *machine) hash(request proto.Message, decoded *kind.Request) (hash kind.Hash, err error) {
 	q := plainCommand(request)
 	buffer, _ := hashBuffers.Get().(*hashBuffer)
 	defer hashBuffers.Put(buffer)
-	prefix := append(append(buffer.text[:0], m.stored...), '/')
+	prefix := append(append(buffer.textFor(q), m.stored...), '/')
 	prefix = append(append(prefix, q.GetMethod()...), 0)
 	switch h := m.find(q.GetMethod()); {
 	case h != nil:
-		return h.hash(prefix, request, &buffer.request)
+		return h.hash(prefix, request, &buffer.request, decoded)
 	case isBuiltInWrite(q.GetMethod()):
 		text := bytes.TrimSpace(encodedCommand(request).GetRequest())
 		return kind.Hash{Released: digest(append(prefix, text...))}, nil
@@ -39,14 +49,24 @@ func (m *machine) Hash(request proto.Message) (hash kind.Hash, err error) {
 // hashBuffer is the working memory of Hash.
 type hashBuffer struct {
 	request room
-	text    [4000]byte // enough for most requests
+	text    []byte
+}
+
+// textFor returns an empty buffer in which the encoding of a command's request probably fits.
+func (b *hashBuffer) textFor(q *command) []byte {
+	const usualText, maxText = 4 << 10, 256 << 10
+	b.text = slices.Grow(b.text, min(usualText+2*len(q.GetRequest()), maxText))
+	return b.text
 }
 
 var hashBuffers = sync.Pool{New: func() any { return new(hashBuffer) }}
 
 // hash returns the hash of a prefix and a request. It appends to the prefix.
-func (m *method) hash(prefix []byte, request proto.Message, into *room) (hash kind.Hash, err error) {
+func (m *method) hash(prefix []byte, request proto.Message, into *room, decoded *kind.Request) (hash kind.Hash, err error) {
 	in := m.handedRequest(request)
+	if in == nil && decoded != nil {
+		in, *decoded = m.decodeForTurn(encodedCommand(request))
+	}
 	if in == nil {
 		if in, _, err = m.decode(encodedCommand(request), into); err != nil {
 			return hash, err

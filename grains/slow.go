@@ -137,6 +137,10 @@ func (c *slowCall) takeRequest(s *state, t *kind.Turn, from proto.Message) (err 
 	if q == nil {
 		return failure.New(failure.UnknownMethod, "%s does not support message type %T", m, from)
 	}
+	if c.in, err = m.takeDecoded(s, t, q); c.in != nil {
+		c.as, _ = m.request.form(q.GetEncoding()) // decodeForTurn has checked it
+		return err
+	}
 	c.in, c.as, err = m.take(s, q, t.Message)
 	return err
 }

@@ -165,7 +165,12 @@ type Hasher interface {
 	// Hash returns the hash of a command, or a *failure.Error if the command cannot be decoded.
 	// Hash may be called concurrently.
 	Hash(command proto.Message) (Hash, error)
+	// HashForTurn is like Hash, but may also return the request that it has decoded; see Turn.Request.
+	HashForTurn(command proto.Message) (Hash, Request, error)
 }
+
+// Request is the decoded request of a command. Only its kind knows its type.
+type Request any
 
 // Hash identifies a request.
 type Hash struct {

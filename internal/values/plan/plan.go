@@ -16,6 +16,8 @@ type Plan struct {
 	flat   *Flat
 	// unstored is the result of HasUnstored.
 	unstored bool
+	// marshals is the result of CallsMarshalers.
+	marshals bool
 	// clears is true if a value can contain an unstored field with references, and timeKeys if it can contain a map whose keys
 	// are times. Both include the insides of types with marshalers.
 	clears, timeKeys bool
@@ -55,7 +57,7 @@ func newPlan(t reflect.Type) *Plan {
 	}
 	p.root = p.compiler.complete(t, m)
 	p.losses, p.flat = p.compiler.losses, flatten(p.root)
-	p.unstored = p.compiler.unstored
+	p.unstored, p.marshals = p.compiler.unstored, p.compiler.marshals
 	p.clears, p.timeKeys = holdsReferrer.finds(t), holdsTimeKeys.finds(t)
 	return p
 }
@@ -65,6 +67,9 @@ func (p *Plan) Losses() []string { return p.losses }
 
 // HasUnstored reports whether a value can contain a field that is tagged json:"-", and has no cacheTag.
 func (p *Plan) HasUnstored() bool { return p.unstored }
+
+// CallsMarshalers reports whether encoding a value as JSON can call a marshaler of the program.
+func (p *Plan) CallsMarshalers() bool { return p.marshals }
 
 // Plain reports whether a shallow copy of a value is also a deep copy.
 func (p *Plan) Plain() bool { return p.root.plain }
@@ -196,6 +201,8 @@ type compiler struct {
 	losses []string
 	// unstored is set once a field with the tag json:"-" and without a cacheTag has been compiled.
 	unstored bool
+	// marshals is set once a type or a map's key with a marshaler of the program has been compiled.
+	marshals bool
 	// keeps gives the role kept to the unstored maps and slices, which are otherwise cleared.
 	keeps bool
 	// bareMessages makes protobuf messages in JSON count as ordinary structs, as they do for encoding/json.
@@ -236,6 +243,7 @@ func (c *compiler) compile(t reflect.Type, m mode) *node {
 	case m&inJSON != 0 && IsMessagePointer(t) && !c.bareMessages:
 		n.kind = kindProtoJSON
 	case m&inJSON != 0 && hasMarshaler(t):
+		c.marshals = c.marshals || t != rawType
 		c.compileMarshaler(n)
 	case m == inMessage && isMessage(t):
 		c.compileMessage(n)
@@ -275,6 +283,7 @@ func (c *compiler) compileKind(n *node) {
 	case reflect.Map:
 		n.textKeys = n.mode&inJSON != 0 && hasTextKeys(t)
 		if n.textKeys {
+			c.marshals = c.marshals || (t.Key() != uuidType && t.Key() != timeType)
 			n.bypassed = c.bypassed(pointee(t.Key()), textAppender, textMarshaler)
 		}
 		c.later = append(c.later, func() { n.key = c.compile(t.Key(), inMemory) })
