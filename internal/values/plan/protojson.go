@@ -3,7 +3,6 @@ package plan
 import (
 	"bytes"
 	"encoding/base64"
-	"encoding/json"
 	"fmt"
 	"reflect"
 	"slices"
@@ -40,13 +39,32 @@ func (p *Plan) AppendSparse(b []byte, value unsafe.Pointer) ([]byte, error) {
 }
 
 func appendProtoJSON(b []byte, m proto.Message, sparse bool) ([]byte, error) {
-	raw, err := protojson.MarshalOptions{EmitDefaultValues: !sparse}.Marshal(m)
+	all, err := protojson.MarshalOptions{EmitDefaultValues: !sparse}.MarshalAppend(b, m)
 	if err != nil {
 		return nil, err
 	}
-	out := bytes.NewBuffer(b)
-	err = json.Compact(out, raw)
-	return out.Bytes(), err
+	return all[:len(b)+removeSpaces(all[len(b):])], nil
+}
+
+// removeSpaces removes the spaces between the tokens of valid JSON in place, and returns the new length.
+func removeSpaces(text []byte) (length int) {
+	if bytes.IndexByte(text, ' ') < 0 {
+		return len(text)
+	}
+	start := 0 // of the bytes that have yet to be moved
+	for at := 0; at < len(text); {
+		switch text[at] {
+		case '"':
+			at = stringEnd(text, at)
+		case ' ':
+			length += copy(text[length:], text[start:at])
+			at++
+			start = at
+		default:
+			at++
+		}
+	}
+	return length + copy(text[length:], text[start:])
 }
 
 // newMessage returns an empty message with the pointer type t.
@@ -79,14 +97,17 @@ func (e *encoder) protoJSON(b []byte, n *node, p unsafe.Pointer) ([]byte, error)
 		encoded = e.repack(encoded)
 		return append(base64.StdEncoding.AppendEncode(append(b, '"'), encoded), '"'), err
 	}
-	if err := checkNesting(trail{}, m.ProtoReflect()); err != nil {
-		return nil, err
+	levels := maxLevels(m.ProtoReflect().Descriptor())
+	if levels > maxDepth {
+		if err := checkNesting(trail{}, m.ProtoReflect()); err != nil {
+			return nil, err
+		}
 	}
 	all, err := appendProtoJSON(b, m, e.sparse)
 	if err != nil {
 		return nil, n.messageError(err)
 	}
-	if text := all[len(b):]; e.depth+len(text)/2 > maxDepth && e.depth+depthOf(text) > maxDepth {
+	if text := all[len(b):]; e.depth+min(levels, len(text)/2) > maxDepth && e.depth+depthOf(text) > maxDepth {
 		return nil, tooDeep()
 	}
 	return all, nil

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"reflect"
+	"sync"
 	"unsafe"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -50,6 +51,37 @@ func (t *trail) follow(r reference) error {
 		t.mark, t.next = r, t.length+t.length/2
 	}
 	return nil
+}
+
+var knownLevels sync.Map // maps protoreflect.MessageDescriptor to int
+
+// maxLevels returns an upper bound on the depth of a message's JSON. It exceeds maxDepth if the message can nest without limit.
+func maxLevels(of protoreflect.MessageDescriptor) int {
+	known, ok := knownLevels.Load(of)
+	if !ok {
+		known, _ = knownLevels.LoadOrStore(of, countLevels(of, make(map[protoreflect.MessageDescriptor]int)))
+	}
+	levels, _ := known.(int)
+	return levels
+}
+
+func countLevels(of protoreflect.MessageDescriptor, seen map[protoreflect.MessageDescriptor]int) int {
+	const unlimited = maxDepth + 1
+	if levels, ok := seen[of]; ok {
+		return levels
+	}
+	if of.ExtensionRanges().Len() > 0 || of.FullName() == "google.protobuf.Any" {
+		return unlimited
+	}
+	seen[of] = unlimited // if the message contains itself
+	inner := 0
+	for i := range of.Fields().Len() {
+		if m := of.Fields().Get(i).Message(); m != nil {
+			inner = max(inner, countLevels(m, seen))
+		}
+	}
+	seen[of] = min(inner+2, unlimited) // for the object, and for a list
+	return seen[of]
 }
 
 // checkNesting looks for a cycle in a message that is not transparent. Package proto does not look
