@@ -22,10 +22,29 @@ const maxDepth = 64
 // Normalize returns an encoded message with a deterministic encoding inside each Any, and reports whether it has found
 // one. The result is only for comparisons. Stored hashes depend on it.
 func Normalize(message []byte) (_ []byte, found bool) {
-	if bytes.IndexByte(message, '/') < 0 { // each URL has one
+	if !mayHaveAny(message) {
 		return message, false
 	}
 	return normalize(message, maxDepth)
+}
+
+// mayHaveAny reports whether the bytes have the end of a URL, which is a slash and a name, and then the tag of a value.
+func mayHaveAny(b []byte) bool {
+	const tag, more = fieldValue<<3 | byte(protowire.BytesType), 0x80
+	for {
+		_, name, found := bytes.Cut(b, []byte("/"))
+		if !found {
+			return false
+		}
+		b = bytes.TrimLeftFunc(name, inName)
+		if len(b) > 0 && len(b) < len(name) && b[0]&^more == tag {
+			return true
+		}
+	}
+}
+
+func inName(c rune) bool {
+	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '_' || c == '.'
 }
 
 // Equal reports whether two encoded messages differ at most in how their values of Any were packed.

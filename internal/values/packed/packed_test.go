@@ -52,3 +52,17 @@ func FuzzNormalize(f *testing.F) {
 		}
 	})
 }
+
+func TestOnlyPossibleURLsAreSearched(t *testing.T) {
+	for message, want := range map[string]bool{
+		"\x0a\x06x/a.B_\x12\x01\x08":       true,
+		"\x0a\x08//x/a.B1\x92\x00\x01\x08": true, // the tag has two bytes
+		"\x08/\x12\x01a":                   false,
+		"\x0a\x0bimage/a.png\x1a\x01a":     false,
+		"\x0a\x02a/":                       false,
+	} {
+		if mayHaveAny([]byte(message)) != want {
+			t.Errorf("%q: want %v", message, want)
+		}
+	}
+}
