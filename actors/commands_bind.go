@@ -99,6 +99,7 @@ func (p *procedure) find(names, options string) *boundMethod {
 		q.Encoding = quernv1.Encoding(f.Varint())
 	}
 	q.Strict = f.At(8, codec.Varint) && f.Varint() != 0
+	q.BinaryReply = f.At(10, codec.Varint) && f.Varint() != 0
 	if !f.Done() || q.UnmarshalVT([]byte(names)) != nil {
 		return nil
 	}

@@ -27,7 +27,7 @@ import (
 // TestBatchFields checks that a new field does not take calls out of batches unnoticed.
 func TestBatchFields(t *testing.T) {
 	t.Parallel()
-	if n := new(quernv1.GrainCommand).ProtoReflect().Descriptor().Fields().Len(); n != 9 {
+	if n := new(quernv1.GrainCommand).ProtoReflect().Descriptor().Fields().Len(); n != 10 {
 		t.Errorf("GrainCommand has %d fields; decide in procedure.find whether batches accept the new ones", n)
 	}
 	for _, name := range []string{"quern.v1.CounterService", "quern.v1.MapService", "quern.v1.LockService"} {

@@ -19,7 +19,7 @@ func (m *machine) Bind(request proto.Message) kind.Bound {
 	if h.waits || h.query != nil || h.isSwitch {
 		return unbatched{}
 	}
-	if as, err := h.request.form(q.GetEncoding()); err != nil || as != h.request.own() {
+	if as, err := h.request.form(q.GetEncoding()); err != nil || h.replyEncoding(q, as) != h.request.own() {
 		return nil
 	}
 	return &boundHandler{handler: h, command: command{Encoding: h.request.own(), Strict: q.GetStrict()}}

@@ -152,7 +152,15 @@ func (h *handler) runEncoded(s *state, t *Turn, q *command, a *answer) error {
 	if err != nil || discardsReply {
 		return err
 	}
-	return h.writeReply(a, out, as)
+	return h.writeReply(a, out, h.replyEncoding(q, as))
+}
+
+// replyEncoding returns the encoding of the reply to a command whose request has the given encoding.
+func (m *method) replyEncoding(q *command, as encoding) encoding {
+	if m.binary != nil && q.GetBinaryReply() {
+		return asProto
+	}
+	return as
 }
 
 // smallMessage is the size of the largest message that shares an allocation with others, which keep it alive.
@@ -191,7 +199,11 @@ func (m *method) writeReply(a *answer, out unsafe.Pointer, as encoding) (err err
 
 // appendReply appends the encoding of a handler's reply. It returns nil if it fails.
 func (m *method) appendReply(b []byte, out unsafe.Pointer, as encoding) ([]byte, error) {
-	all, err := m.reply.append(b, out, as)
+	c := m.reply
+	if m.binary != nil && as == asProto {
+		c, out = m.binary, *(*unsafe.Pointer)(out)
+	}
+	all, err := c.append(b, out, as)
 	if err != nil {
 		return nil, failure.Wrap(err, failure.HandlerFailed, "cannot encode the reply of %s: %v; the change was undone", m, err)
 	}

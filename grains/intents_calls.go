@@ -70,6 +70,7 @@ func (t *innerCalls) read(ctx context.Context, to handles.Invoker, op *handles.O
 	}
 	request := op.Request
 	if command := encodedCommand(request); command != nil {
+		command.BinaryReply = false // results are compared, so every node must give the same bytes
 		request = command
 	}
 	t.intents.keepProbe(q, asked, to, op, request)

@@ -1,6 +1,7 @@
 package grains_test
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -16,6 +17,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 func TestMessagesInPlainValues(t *testing.T) {
@@ -67,6 +69,62 @@ func TestMethodsMixMessagesAndPlainValues(t *testing.T) {
 	useMixed(t, five, six, 7, func(n int) bool { return n == 7 })
 	useMixed(t, 1, 2, five, func(m *wrapperspb.Int64Value) bool { return proto.Equal(m, five) })
 	useMixed(t, []*wrapperspb.Int64Value{five}, []*wrapperspb.Int64Value{six}, nil, func(m *typepb.Type) bool { return m != nil })
+}
+
+// replyEncodings is an invoker that notes the encoding of each reply.
+type replyEncodings struct {
+	handles.Invoker
+
+	last quernv1.Encoding
+}
+
+func (r *replyEncodings) Invoke(ctx context.Context, op *handles.Operation) error {
+	err := r.Invoker.Invoke(ctx, op)
+	reply, _ := op.Reply.ProtoReflect().Interface().(*quernv1.GrainReply)
+	r.last = reply.GetEncoding()
+	return err
+}
+
+func TestGoCallersReadMessagesInBinary(t *testing.T) {
+	t.Parallel()
+	type reply = *wrapperspb.Int64Value
+	get, list := grains.Read[int64, reply]("Mixed", "Get"), grains.Read[int64, reply]("Mixed", "List")
+	look, lines := grains.Read[int64, reply]("Mixed", "Look"), grains.NewTable[int64, int]("Mixed", "lines")
+	set := grains.Write[int64, reply]("Mixed", "Set")
+	replyTo := func(n int64) (reply, error) {
+		if n == 0 {
+			return nil, nil // it counts as an empty message
+		}
+		return wrapperspb.Int64(n), nil
+	}
+	w := grainstest.New(t, grains.New("Mixed",
+		grains.OnRead(get, func(_ *int, _ *grains.View, n int64) (reply, error) { return replyTo(n) }),
+		grains.OnQuery(list, func(_ *int, _ *grains.Query, n int64) (reply, error) { return replyTo(n) }),
+		grains.OnRead(look, func(_ *int, v *grains.View, n int64) (reply, error) { // it runs again off the shard
+			lines.Get(v, n)
+			return replyTo(n)
+		}),
+		grains.OnWrite(set, func(_ *int, t *grains.Turn, n int64) (reply, error) {
+			lines.Put(t, n, 1)
+			return replyTo(n)
+		}),
+	).Keeps(lines))
+	ctx, to := t.Context(), &replyEncodings{Invoker: w}
+	if out, err := set.Call(ctx, to, "a", 5); out.GetValue() != 5 || to.last != 0 || err != nil {
+		t.Errorf("the write returned %v in %v, %v", out, to.last, err)
+	}
+	for _, m := range []grains.ReadMethod[int64, reply]{get, list, look} {
+		for _, n := range []int64{5, 0} {
+			out, err := m.Call(ctx, to, "a", n)
+			if out == nil || out.GetValue() != n || to.last != quernv1.Encoding_ENCODING_PROTO || err != nil {
+				t.Errorf("a read of %d returned %v in %v, %v", n, out, to.last, err)
+			}
+		}
+		call, _ := m.Encode("a", 5)
+		if text, err := call.Call(ctx, w); string(text) != `"5"` || err != nil {
+			t.Errorf("a read in JSON returned %s, %v", text, err)
+		}
+	}
 }
 
 // useMixed gets the reply of a method in each way, including a retry after an upgrade of the reply.

@@ -148,6 +148,7 @@ func (h *handler) runQuery(s *state, q *Query, request *command, a *answer) erro
 	if err != nil {
 		return err
 	}
+	as = h.replyEncoding(request, as)
 	if as != h.request.own() {
 		a.Encoding = as
 	}

@@ -112,6 +112,7 @@ func (s *state) prepareRerun(t *kind.Turn, request proto.Message, writes bool, h
 	r.command.Method = q.GetMethod()
 	r.command.Request = bytes.Clone(q.GetRequest())
 	r.command.Encoding, r.command.Strict = q.GetEncoding(), q.GetStrict()
+	r.command.BinaryReply = q.GetBinaryReply()
 	shared.enter(&r.turn, &r.shard, r.state, s.Due())
 	return r, nil
 }

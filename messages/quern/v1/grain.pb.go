@@ -95,7 +95,10 @@ type GrainCommand struct {
 	Strict bool `protobuf:"varint,8,opt,name=strict,proto3" json:"strict,omitempty"`
 	// The handlers that are waiting for this call, outermost first. A write fails with DEADLOCK
 	// if its grain is running one of them.
-	Callers       []*GrainCaller `protobuf:"bytes,9,rep,name=callers,proto3" json:"callers,omitempty"`
+	Callers []*GrainCaller `protobuf:"bytes,9,rep,name=callers,proto3" json:"callers,omitempty"`
+	// If set, a read that takes a plain Go type and returns a protobuf message may reply in
+	// binary. GrainReply.encoding is then ENCODING_PROTO. Other methods ignore this field.
+	BinaryReply   bool `protobuf:"varint,10,opt,name=binary_reply,json=binaryReply,proto3" json:"binary_reply,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -191,6 +194,13 @@ func (x *GrainCommand) GetCallers() []*GrainCaller {
 		return x.Callers
 	}
 	return nil
+}
+
+func (x *GrainCommand) GetBinaryReply() bool {
+	if x != nil {
+		return x.BinaryReply
+	}
+	return false
 }
 
 // GrainCaller identifies a handler that is waiting for a call that it made.
@@ -2443,7 +2453,7 @@ var File_quern_v1_grain_proto protoreflect.FileDescriptor
 
 const file_quern_v1_grain_proto_rawDesc = "" +
 	"\n" +
-	"\x14quern/v1/grain.proto\x12\bquern.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14quern/v1/guard.proto\"\xaf\x02\n" +
+	"\x14quern/v1/grain.proto\x12\bquern.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14quern/v1/guard.proto\"\xd2\x02\n" +
 	"\fGrainCommand\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x12\n" +
@@ -2453,7 +2463,9 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\bencoding\x18\x06 \x01(\x0e2\x12.quern.v1.EncodingR\bencoding\x12%\n" +
 	"\x05guard\x18\a \x01(\v2\x0f.quern.v1.GuardR\x05guard\x12\x16\n" +
 	"\x06strict\x18\b \x01(\bR\x06strict\x12/\n" +
-	"\acallers\x18\t \x03(\v2\x15.quern.v1.GrainCallerR\acallers\"q\n" +
+	"\acallers\x18\t \x03(\v2\x15.quern.v1.GrainCallerR\acallers\x12!\n" +
+	"\fbinary_reply\x18\n" +
+	" \x01(\bR\vbinaryReply\"q\n" +
 	"\vGrainCaller\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x0e\n" +
