@@ -53,9 +53,10 @@ var patches = []patch{
 	{"runtime/time.go", "time_runtimeNow", "", "if replay.on && getg().bubble == nil { return replayTimeOfDay() };"},
 	{"runtime/sema.go", "internal_sync_nanotime", "", "if replay.on && getg().bubble != nil { return 1 };"},
 
-	// The garbage collector, which would empty the pools, and interrupt the removal of stopped timers.
+	// The garbage collector, which would empty the pools, clear weak pointers, and interrupt the removal of stopped timers.
 	{"runtime/time.go", "cleanHead", "gp.preemptStop", "gp.preemptStop && !replay.on"},
 	{"runtime/mgc.go", "clearpools", "", "if replay.turn != 0 { return };"},
+	{"runtime/mheap.go", "internal_weak_runtime_registerWeakPointer", "", "replayKeep(p);"},
 
 	// Addresses. A select starts the timers of its channels in the order of their locks.
 	{"runtime/chan.go", "", "lock mutex", "lock mutex; serial uintptr"},
