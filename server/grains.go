@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/security/conceal"
@@ -151,8 +150,8 @@ func (c *core) serveOwnKind(write, watch *admit.Endpoint, stream grpc.ServerStre
 	if unread != nil {
 		return unread
 	}
-	md, _ := metadata.FromIncomingContext(ctx)
-	key, err := wire.OnlyKey(md.Get(wire.HeaderKey), md.Get(wire.HeaderKey+"-bin"))
+	md := admit.IncomingMetadata(ctx)
+	key, err := wire.OnlyKey(md[wire.HeaderKey], md[wire.HeaderKey+"-bin"])
 	if err != nil {
 		return write.Transport.Fail(ctx, err)
 	}

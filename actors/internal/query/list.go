@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/sys/stack"
 )
 
 // Query asks for one page of the keys of a kind.
@@ -83,6 +84,7 @@ func (s *Scanner) valueOf(ctx context.Context, ev *evaluator, e *entry, q *Query
 	}
 	own, done := entry{key: e.key, state: bytes.Clone(e.state)}, make(chan proto.Message, 1)
 	go func() {
+		stack.Reserve[[6 << 10]byte]() // for the decoder
 		var value proto.Message
 		defer func() { done <- value }() // also runs after runtime.Goexit
 		value, _ = ev.value(&own, q)

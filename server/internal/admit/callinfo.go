@@ -24,7 +24,7 @@ func (c *Control) withInfo(ctx context.Context) (context.Context, *failure.Error
 	trusted := callinfo.From(ctx)
 	info, _ := ctx.Value(claimsKey{}).(*callinfo.Info)
 	if info == nil {
-		info = claimsOf(incomingMetadata(ctx))
+		info = claimsOf(IncomingMetadata(ctx))
 	}
 	if trusted == nil && c.Access == nil && c.NodeName != "" {
 		info = WithUser(info, listen.InfoOf(ctx).User)
@@ -101,9 +101,9 @@ func claimsOf(headers map[string][]string) *callinfo.Info {
 	return new(claims)
 }
 
-// incomingMetadata returns the metadata of a gRPC call, which must not be modified. Package metadata
+// IncomingMetadata returns the metadata of a gRPC call, which must not be modified. Package metadata
 // can list the names only in a copy, and making that copy would add several allocations to each call.
-func incomingMetadata(ctx context.Context) metadata.MD {
+func IncomingMetadata(ctx context.Context) metadata.MD {
 	md, _ := ctx.Value(incomingKey).(metadata.MD)
 	return md
 }
