@@ -162,3 +162,32 @@ await check("a call that has left a batch because of another is applied once", a
   assert.deepEqual(sent, [3, 2]);
   assert.equal(await total(), 3);
 });
+
+await check("a call in a batch needs no URL, headers or signal of its own", async ({ add }) => {
+  const originals = { URL, Headers, AbortController };
+  let made = 0;
+  for (const [name, type] of Object.entries(originals)) {
+    globalThis[name] = new Proxy(type, { construct: (_, args) => (made++, new type(...args)) });
+  }
+  await times(50, add);
+  Object.assign(globalThis, originals);
+  assert.deepEqual(sent, [50]);
+  assert.ok(made < 25, `50 calls have made ${made} such objects`);
+});
+
+await check("a timeout ends the calls of a batch", async ({ user, headers }) => {
+  onBatch = (_, { signal }) => new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
+  const hasty = connect(batching, { headers, timeout: 20 });
+  const outcomes = await times(2, () => hasty.call("/Board/Add", user, { By: 1 }).then(assert.fail, ({ outcome }) => outcome));
+  assert.deepEqual(outcomes, ["unknown", "unknown"]);
+});
+
+await check("invalid arguments fail before anything is sent", async ({ api, user, headers, add }) => {
+  await add();
+  await assert.rejects(api.call(undefined, user, {}), TypeError);
+  await assert.rejects(add(1, { idempotencyKey: "a\nb" }), TypeError);
+  await assert.rejects(connect("localhost:7412").call("/Board/Add", user, {}), TypeError);
+  headers.User = "a\nb";
+  await assert.rejects(add(), TypeError);
+  assert.deepEqual(sent, ["alone"]);
+});
