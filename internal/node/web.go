@@ -39,7 +39,6 @@ func (n *Node) WebThrough(routes []grains.Route, chain []grains.Interceptor) htt
 	}
 	cfg.Closed = true
 	cfg.Intercept = w.intercept
-	cfg.IgnoresConnect = len(chain) == 0
 	cfg.OwnRoutes = w.own
 	cfg.APIs = w.exposed()
 	for _, api := range cfg.APIs {

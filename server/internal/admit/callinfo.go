@@ -109,11 +109,14 @@ func IncomingMetadata(ctx context.Context) metadata.MD {
 }
 
 // incomingKey is the context key under which package metadata stores the metadata of a call.
-var incomingKey = func() any {
+var incomingKey = ContextKey(func(ctx context.Context) { metadata.ValueFromIncomingContext(ctx, "") })
+
+// ContextKey returns the key that another package's function looks up in its context.
+func ContextKey(lookUp func(context.Context)) any {
 	recorder := &keyRecorder{Context: context.Background()}
-	metadata.ValueFromIncomingContext(recorder, "")
+	lookUp(recorder)
 	return recorder.key
-}()
+}
 
 // keyRecorder is a context that records the key of the last lookup.
 type keyRecorder struct {

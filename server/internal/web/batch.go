@@ -22,7 +22,7 @@ import (
 // A batch is a POST to the path of a method that holds many calls of that method. Each call becomes an ordinary
 // request with the batch's path and headers, and goes to the handler that would serve it alone. So no
 // middleware knows of batches, and nothing before the batcher sees a path other than that of the calls. The files
-// plain.go and batchsubmit.go save the work that the calls have in common.
+// batchdirect.go and batchsubmit.go save the work that the calls have in common.
 
 const (
 	// callBytes is the memory of a call's goroutine and of a small result. The handler counts the call's request.
@@ -67,13 +67,13 @@ func (b *batcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // writeBatchError writes an error of the batcher itself. It is short, because Connect has no batches.
 func writeBatchError(w http.ResponseWriter, r *http.Request, e *failure.Error) {
-	writeError(w, withShortErrors(r), connectFailure(e))
+	writeError(w, withShortErrors(r), e)
 }
 
 // isBatch reports whether a request is a batch for a path that ends with /Kind/Method. A page of another origin
 // can send the content type only with the approval of CORS.
 func isBatch(r *http.Request) bool {
-	mediaType, _, _ := strings.Cut(r.Header.Get("Content-Type"), ";")
+	mediaType, _, _ := strings.Cut(first(r.Header, "Content-Type"), ";")
 	if r.Method != http.MethodPost || !strings.EqualFold(strings.TrimSpace(mediaType), wire.BatchType) {
 		return false
 	}

@@ -111,6 +111,24 @@ func (c *call) check() *failure.Error {
 	return nil
 }
 
+// callBody is the body of the request for a call in a batch.
+type callBody struct {
+	bytes.Reader
+
+	json []byte
+}
+
+// Close implements io.Closer.
+func (*callBody) Close() error { return nil }
+
+// unreadCall returns the body of a call in a batch, or nil if the request is none or a middleware has read it.
+func unreadCall(r *http.Request) *callBody {
+	if body, inBatch := r.Body.(*callBody); inBatch && body.Len() == len(body.json) {
+		return body
+	}
+	return nil
+}
+
 // request returns the request with which a client would make the call alone. If the batch names a key too,
 // the request has two, and is refused for that.
 func (c *call) request(batch *http.Request) *http.Request {

@@ -18,7 +18,7 @@ import (
 
 // A request's body becomes a value in three steps: it is decompressed, package textfile converts it to UTF-8, and
 // package plan decodes it. This file takes these steps for batches, a program's own routes and webhooks. For a method,
-// Connect takes the first, and the grain's owner the last.
+// unary.go takes the first, and the grain's owner the last.
 
 // errBodyGone refuses a request that would otherwise pass for an empty one.
 var errBodyGone = failure.New(failure.InvalidField, "a middleware has read the body of the request; it must put the bytes back into r.Body")

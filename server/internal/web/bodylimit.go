@@ -1,10 +1,12 @@
 package web
 
 import (
+	"bytes"
 	"compress/gzip"
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 
 	"connectrpc.com/connect"
 	fastgzip "github.com/klauspost/compress/gzip"
@@ -22,10 +24,11 @@ const envelopeBytes = 5
 // bounded fails a request with LIMIT if the request's body exceeds the size limit for one message.
 // No method on this listener accepts more than one message.
 func (rt *Routes) bounded(next http.Handler) http.Handler {
-	tooLarge := connectFailure(admit.TooLarge(rt.cfg.MaxMessageBytes))
+	tooLarge := admit.TooLarge(rt.cfg.MaxMessageBytes)
+	overrun := connectFailure(tooLarge)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		limit := int64(rt.cfg.MaxMessageBytes)
-		if t := r.Header.Get("Content-Type"); strings.HasPrefix(t, "application/grpc") || strings.HasPrefix(t, "application/connect+") {
+		if t := first(r.Header, "Content-Type"); strings.HasPrefix(t, "application/grpc") || strings.HasPrefix(t, "application/connect+") {
 			limit += envelopeBytes
 		}
 		if r.ContentLength > limit {
@@ -34,7 +37,7 @@ func (rt *Routes) bounded(next http.Handler) http.Handler {
 			return
 		}
 		if r.ContentLength < 0 {
-			r.Body = &boundedBody{ReadCloser: r.Body, remaining: limit, err: tooLarge}
+			r.Body = &boundedBody{ReadCloser: r.Body, remaining: limit, err: overrun}
 		}
 		next.ServeHTTP(w, r)
 	})
@@ -65,17 +68,59 @@ func (b *boundedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// boundedGzip replaces Connect's gzip decompressor with a decompressor that fails with LIMIT if a
-// decompressed message exceeds the given limit in bytes.
-func boundedGzip(limit int) connect.HandlerOption {
-	tooLarge := connectFailure(admit.TooLarge(limit))
-	return connect.WithCompression("gzip",
-		func() connect.Decompressor {
-			d := &boundedGunzip{limit: int64(limit)}
-			d.ReadCloser, d.err = &d.reader, tooLarge
-			return d
-		},
-		newCompressor)
+// gunzips makes the decompressors of requests, which fail with LIMIT if a message exceeds the limit.
+type gunzips struct {
+	limit    int64
+	tooLarge error
+	unused   sync.Pool // of connect.Decompressor
+}
+
+func newGunzips(limit int) *gunzips {
+	return &gunzips{limit: int64(limit), tooLarge: connectFailure(admit.TooLarge(limit))}
+}
+
+func (g *gunzips) create() connect.Decompressor {
+	d := &boundedGunzip{limit: g.limit}
+	d.ReadCloser, d.err = &d.reader, g.tooLarge
+	return d
+}
+
+// decompress returns the request of a unary call.
+func (g *gunzips) decompress(zipped []byte) ([]byte, error) {
+	d, ok := g.unused.Get().(connect.Decompressor)
+	if !ok {
+		d = g.create()
+	}
+	source := bytes.NewReader(zipped)
+	defer func() {
+		source.Reset(nil)
+		g.unused.Put(d)
+	}()
+	if err := d.Reset(source); err != nil {
+		return nil, protocolError(connect.CodeInvalidArgument, "get decompressor: %w", err)
+	}
+	plain, err := io.ReadAll(d)
+	if err != nil && failureIn(err) == nil {
+		err = protocolError(connect.CodeInvalidArgument, "decompress: %w", err)
+	}
+	return plain, err
+}
+
+var unusedCompressors sync.Pool // of connect.Compressor
+
+// compress returns the reply of a unary call in gzip.
+func compress(reply []byte) []byte {
+	z, ok := unusedCompressors.Get().(connect.Compressor)
+	if !ok {
+		z = newCompressor()
+	}
+	var zipped bytes.Buffer
+	z.Reset(&zipped)
+	_, _ = z.Write(reply) // a buffer does not fail
+	_ = z.Close()
+	z.Reset(io.Discard)
+	unusedCompressors.Put(z)
+	return zipped.Bytes()
 }
 
 // newCompressor returns a compressor for replies. The standard library's would take longer than everything else for a page.

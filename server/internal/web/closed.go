@@ -58,7 +58,7 @@ func Closed(next http.Handler, own []OwnRoute, logins *admit.Logins) http.Handle
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = withShortErrors(r)
 		if refused := checkOrigin(r); refused != nil {
-			writeError(w, r, connectFailure(refused))
+			writeError(w, r, refused)
 			return
 		}
 		if via := strings.Join(r.Header.Values("X-Forwarded-For"), ","); via != "" {
@@ -74,7 +74,7 @@ func TrustOrigins(next http.Handler, origins []string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h := w.Header()
 		h.Add("Vary", "Origin")
-		origin := r.Header.Get("Origin")
+		origin := first(r.Header, "Origin")
 		if !slices.Contains(origins, strings.ToLower(origin)) {
 			next.ServeHTTP(w, r)
 			return
@@ -98,16 +98,16 @@ func checkOrigin(r *http.Request) *failure.Error {
 	}
 	const refused = "a page from the origin %.200q may not use the cookies of the host %.200q; "
 	const remedy = "to allow the origin, wrap the program's handler in quern.TrustOrigins"
-	if r.Header.Get("Sec-Fetch-Site") == "" { // over plain HTTP, only the header Host can show that the page is the site's own
+	if first(r.Header, "Sec-Fetch-Site") == "" { // over plain HTTP, only the header Host can show that the page is the site's own
 		return failure.New(failure.Denied, refused+"if that is this site behind a proxy, make the proxy pass on the header Host "+
-			"(in nginx: proxy_set_header Host $http_host); "+remedy, r.Header.Get("Origin"), r.Host)
+			"(in nginx: proxy_set_header Host $http_host); "+remedy, first(r.Header, "Origin"), r.Host)
 	}
-	return failure.New(failure.Denied, refused+remedy, r.Header.Get("Origin"), r.Host)
+	return failure.New(failure.Denied, refused+remedy, first(r.Header, "Origin"), r.Host)
 }
 
 func hasAmbientCredentials(r *http.Request) bool {
-	scheme, _, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-	return r.Header.Get("Cookie") != "" || (scheme != "" && !strings.EqualFold(scheme, "Bearer")) || (r.TLS != nil && len(r.TLS.PeerCertificates) > 0)
+	scheme, _, _ := strings.Cut(first(r.Header, "Authorization"), " ")
+	return first(r.Header, "Cookie") != "" || (scheme != "" && !strings.EqualFold(scheme, "Bearer")) || (r.TLS != nil && len(r.TLS.PeerCertificates) > 0)
 }
 
 // ClientOf names the client whose watches are limited together: the user, or else the remote address. A

@@ -1,6 +1,7 @@
 // Package web serves a node over HTTP. [Routes] serves methods as JSON, Connect and gRPC-Web, and feeds
 // and watches also as server-sent events. [Routes.Site] adds what the node's own listener needs: the
-// console, the metrics, the probes, and the checks of origins and hosts.
+// console, the metrics, the probes, and the checks of origins and hosts. The Connect library serves only gRPC, gRPC-Web
+// and streams; unary.go serves all other calls.
 //
 // Request bodies are protobuf JSON, in any text encoding that package textfile reads. The value of
 // a map entry is base64, and the field "text" holds the same value as a plain string. A body is

@@ -49,9 +49,9 @@ func (s *Site) ownPages(rt *Routes, next http.Handler) http.Handler {
 	domains := s.ownDomains()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// A browser sends no Origin header with a GET to the page's own origin.
-		page := r.Header.Get("Origin") != "" || strings.HasPrefix(r.URL.Path, consolePath) || rt.wantsEvents(r)
-		secure := r.TLS != nil || r.Header.Get("Sec-Fetch-Site") != ""
-		trusted := secure || (rt.cfg.Control.Access != nil && r.Header.Get("Authorization") != "") || s.allowsOrigin(r) || s.allowsHost(r)
+		page := first(r.Header, "Origin") != "" || strings.HasPrefix(r.URL.Path, consolePath) || rt.wantsEvents(r)
+		secure := r.TLS != nil || first(r.Header, "Sec-Fetch-Site") != ""
+		trusted := secure || (rt.cfg.Control.Access != nil && first(r.Header, "Authorization") != "") || s.allowsOrigin(r) || s.allowsHost(r)
 		if !page || trusted || ownHost(hostOf(r.Host), domains) {
 			next.ServeHTTP(w, r)
 			return

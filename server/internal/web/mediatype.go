@@ -9,21 +9,25 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// jsonType is the media type of JSON.
-const jsonType = "application/json"
+// These are the content types of unary calls.
+const (
+	jsonType  = "application/json"
+	utf8Type  = "application/json; charset=utf-8"
+	protoType = "application/proto"
+)
 
 // errNoBatches refuses a batch that has passed a program's middleware as one request.
 var errNoBatches = failure.New(failure.InvalidField,
 	"this server takes no batches; send each call alone, or wrap the program's whole handler in quern.Batches")
 
 // typed rejects a request with an explanatory error if the request is not a POST or has a content
-// type that Connect does not serve. Any web page can send a body with no content type or a form
+// type that no protocol has. Any web page can send a body with no content type or a form
 // content type to any address without a CORS preflight, so JSON must be declared explicitly.
 func typed(service http.Handler) http.Handler {
-	refused := connectFailure(failure.New(failure.InvalidField,
+	refused := failure.New(failure.InvalidField,
 		"call methods with POST, a JSON object in UTF-8 as the body, and the header Content-Type: application/json "+
 			"(curl -H 'Content-Type: application/json' -d '{…}'); another charset is not supported, and a missing or different content type is rejected because any web page could send such a request; "+
-			"to follow a feed or watch a read method, use GET with the header Accept: "+eventsType))
+			"to follow a feed or watch a read method, use GET with the header Accept: "+eventsType)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.Method != http.MethodPost:
@@ -32,21 +36,21 @@ func typed(service http.Handler) http.Handler {
 			}
 			writeError(withStatus{w, http.StatusMethodNotAllowed}, r, refused)
 		case isBatch(r):
-			writeError(withStatus{w, http.StatusUnsupportedMediaType}, r, connectFailure(errNoBatches))
+			writeError(withStatus{w, http.StatusUnsupportedMediaType}, r, errNoBatches)
 		case !served(r.Header):
 			w.Header().Set("Accept-Post", jsonType)
 			writeError(withStatus{w, http.StatusUnsupportedMediaType}, r, refused)
 		default:
-			service.ServeHTTP(newWithReason(w, r), r)
+			service.ServeHTTP(w, r)
 		}
 	})
 }
 
-// served reports whether Connect serves a request with these headers. Connect knows no parameters of JSON but
+// served reports whether some protocol serves a request with these headers. None has parameters of JSON but
 // charset=utf-8, so served removes them from the header. Package textfile refuses UTF-16 without a byte order mark.
 func served(h http.Header) bool {
-	header := h.Get("Content-Type")
-	if header == jsonType {
+	header := first(h, "Content-Type")
+	if header == jsonType || header == protoType {
 		return true
 	}
 	kind, parameters, err := mime.ParseMediaType(header)
@@ -63,9 +67,26 @@ func served(h http.Header) bool {
 	return slices.Contains([]string{"", "utf-8", "us-ascii", "utf-16", "utf-16le", "utf-16be"}, charset)
 }
 
+// unaryType returns the usual spelling of the content type of a request that has passed served, or "" if the request is not unary.
+func unaryType(h http.Header) string {
+	header := first(h, "Content-Type")
+	if header == jsonType || header == utf8Type || header == protoType {
+		return header
+	}
+	kind, parameters, _ := mime.ParseMediaType(header)
+	switch {
+	case kind == jsonType:
+		return utf8Type
+	case kind == protoType && len(parameters) == 0:
+		return protoType
+	default:
+		return ""
+	}
+}
+
 // isRPCType reports whether a media type is one that only clients of Connect and gRPC send.
 func isRPCType(mediaType string) bool {
-	return mediaType == "application/proto" || strings.HasPrefix(mediaType, "application/connect+") || strings.HasPrefix(mediaType, "application/grpc")
+	return mediaType == protoType || strings.HasPrefix(mediaType, "application/connect+") || strings.HasPrefix(mediaType, "application/grpc")
 }
 
 // withStatus overrides the status code of a response.

@@ -21,7 +21,7 @@ func (rt *Routes) counted(connBytes int64, next http.Handler) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if refused := withMemory(w, r, memory, rt.useOf(r), connBytes, next); refused != nil {
-			writeError(w, r, connectFailure(refused))
+			writeError(w, r, refused)
 		}
 	})
 }

@@ -95,7 +95,7 @@ func originHost(host string) (string, error) {
 
 // allowsOrigin reports whether a request comes from a page of an allowed origin.
 func (s *Site) allowsOrigin(r *http.Request) bool {
-	return slices.Contains(s.Origins, strings.ToLower(r.Header.Get("Origin")))
+	return slices.Contains(s.Origins, strings.ToLower(first(r.Header, "Origin")))
 }
 
 // allowsHost reports whether a request is addressed to the host of an allowed origin. That is the
@@ -117,15 +117,15 @@ func (s *Site) crossOrigin(rt *Routes, next http.Handler) http.Handler {
 		}
 		switch {
 		case s.allowsOrigin(r):
-			h.Set("Access-Control-Allow-Origin", r.Header.Get("Origin"))
+			h.Set("Access-Control-Allow-Origin", first(r.Header, "Origin"))
 			if isPreflight(r) {
 				approvePreflight(w, r)
 				return
 			}
 			h.Set("Access-Control-Expose-Headers", "*")
 		case s.refusesOrigin(rt, r):
-			writeError(w, r, connectFailure(failure.New(failure.Denied,
-				"pages from the origin %.200q may not call this node; to allow them, start the node with --allow-origin", r.Header.Get("Origin"))))
+			writeError(w, r, failure.New(failure.Denied,
+				"pages from the origin %.200q may not call this node; to allow them, start the node with --allow-origin", first(r.Header, "Origin")))
 			return
 		}
 		next.ServeHTTP(w, r)
@@ -138,16 +138,16 @@ func (s *Site) crossOrigin(rt *Routes, next http.Handler) http.Handler {
 // successful preflight, so a POST from another origin must have come through a proxy that has
 // approved the origin itself.
 func (s *Site) refusesOrigin(rt *Routes, r *http.Request) bool {
-	origin := r.Header.Get("Origin")
+	origin := first(r.Header, "Origin")
 	_, host, _ := strings.Cut(origin, "://")
-	if origin == "" || strings.EqualFold(host, r.Host) || r.Header.Get("Sec-Fetch-Site") == "same-origin" {
+	if origin == "" || strings.EqualFold(host, r.Host) || first(r.Header, "Sec-Fetch-Site") == "same-origin" {
 		return false
 	}
 	return len(s.Origins) > 0 || isPreflight(r) || rt.wantsEvents(r)
 }
 
 func isPreflight(r *http.Request) bool {
-	return r.Method == http.MethodOptions && r.Header.Get("Access-Control-Request-Method") != ""
+	return r.Method == http.MethodOptions && first(r.Header, "Access-Control-Request-Method") != ""
 }
 
 // approvePreflight allows the methods that the listener serves, with any headers.
@@ -156,7 +156,7 @@ func approvePreflight(w http.ResponseWriter, r *http.Request) {
 	h.Add("Vary", "Access-Control-Request-Headers")
 	h.Set("Access-Control-Allow-Methods", "GET, POST")
 	// A wildcard would not cover Authorization.
-	h.Set("Access-Control-Allow-Headers", cmp.Or(r.Header.Get("Access-Control-Request-Headers"), "content-type"))
+	h.Set("Access-Control-Allow-Headers", cmp.Or(first(r.Header, "Access-Control-Request-Headers"), "content-type"))
 	h.Set("Access-Control-Max-Age", preflightMaxAge)
 	w.WriteHeader(http.StatusNoContent)
 }

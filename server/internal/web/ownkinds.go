@@ -1,6 +1,7 @@
 package web
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net/http"
@@ -29,7 +30,17 @@ import (
 type rawMessage struct {
 	bytes []byte
 	json  bool
-	empty bool // the request had no bytes, not even a byte-order mark
+}
+
+// convert converts a request in JSON to UTF-8.
+func (m *rawMessage) convert() (err error) {
+	if m.json {
+		m.bytes, err = textfile.UTF8(m.bytes)
+	}
+	if len(m.bytes) == 0 {
+		m.bytes = nil
+	}
+	return err
 }
 
 // ownCalls serves the calls of user-defined kinds. It submits every method as a write, because only a
@@ -37,7 +48,7 @@ type rawMessage struct {
 type ownCalls struct {
 	routes  *Routes
 	write   *admit.Endpoint
-	connect http.Handler // passes a request to answer
+	handler http.Handler
 }
 
 // rawOptions returns the options of a handler that takes and returns a rawMessage.
@@ -51,43 +62,36 @@ func (rt *Routes) rawOptions() []connect.HandlerOption {
 
 func (rt *Routes) newOwnCalls() *ownCalls {
 	c := &ownCalls{routes: rt, write: rt.endpoint(invoke.GrainWrite)}
-	c.connect = typed(connect.NewUnaryHandlerSimple("", c.answer, rt.rawOptions()...))
+	enveloped := connect.NewUnaryHandlerSimple("", c.answerEnveloped, rt.rawOptions()...)
+	c.handler = rt.unary(c.answer, func(w http.ResponseWriter, r *http.Request) {
+		enveloped.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), grainKey{}, grainOf(r))))
+	})
 	return c
 }
 
-// serve serves a POST.
-func (c *ownCalls) serve(w http.ResponseWriter, r *http.Request) {
-	to := grainOf(r)
-	_, inBatch := r.Body.(*callBody)
-	needsCallInfo := c.routes.cfg.NeedsCallInfo && !inBatch
-	if to.err == nil && !needsCallInfo && !needsConnect(r.Header) {
-		if request, ok := readPlain(r); ok {
-			c.servePlain(w, r, to, request)
-			return
+// answer is a unaryFunc.
+func (c *ownCalls) answer(ctx context.Context, x *exchange, request []byte) ([]byte, error) {
+	r, in := x.r, rawMessage{bytes: request, json: x.json}
+	if unreadCall(r) == nil || hasOptions(r.Header) { // otherwise the call fails as it would through ownCalls.direct
+		if err := x.check(in.convert()); err != nil {
+			return nil, err
 		}
 	}
-	c.serveConnect(w, r, to)
-}
-
-func (c *ownCalls) serveConnect(w http.ResponseWriter, r *http.Request, to *calledGrain) {
-	if r.Header.Get("Content-Type") == jsonType {
-		to.writer.ResponseWriter = w
-		w = &to.writer
+	to := grainOf(r)
+	if to.err != nil {
+		return nil, to.err
 	}
-	c.connect.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), grainKey{}, to)))
+	if x.json && len(request) == 0 && r.ContentLength > 0 && first(r.Header, "Content-Encoding") == "" {
+		return nil, errBodyGone
+	}
+	return c.run(ctx, x.over(c.write), to, &in)
 }
 
-// answer answers a request that Connect has read.
-func (c *ownCalls) answer(ctx context.Context, in *rawMessage) (*rawMessage, error) {
+// answerEnveloped answers a request that Connect has read.
+func (c *ownCalls) answerEnveloped(ctx context.Context, in *rawMessage) (*rawMessage, error) {
 	to, _ := ctx.Value(grainKey{}).(*calledGrain)
 	if to.err != nil {
 		return nil, c.write.Transport.Fail(ctx, to.err)
-	}
-	if to.reply != nil {
-		return &rawMessage{bytes: to.reply}, nil
-	}
-	if in.empty && to.hasJSON {
-		return nil, c.write.Transport.Fail(ctx, errBodyGone)
 	}
 	reply, err := c.run(ctx, c.write, to, in)
 	if err != nil {
@@ -131,13 +135,13 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 			rt.sendEvents(events, w, r)
 		case r.Method != http.MethodPost:
 			w.Header().Set("Allow", rt.allowedMethods(r.URL.Path))
-			rt.calls.connect.ServeHTTP(w, r) // refuses the request
+			rt.calls.handler.ServeHTTP(w, r) // refuses the request
 		case rt.watches[r.URL.Path] != nil && !isPlainJSON(r):
 			rt.watches[r.URL.Path].ServeHTTP(w, r)
 		case rt.needsPulse(r):
-			rt.serveWithPulse(w, r, rt.calls.serve)
+			rt.serveWithPulse(w, r, rt.calls.handler.ServeHTTP)
 		default:
-			rt.calls.serve(w, r)
+			rt.calls.handler.ServeHTTP(w, r)
 		}
 	})
 }
@@ -148,16 +152,12 @@ type grainKey struct{}
 // calledGrain holds the target of a call, parsed from the request's URL and headers.
 type calledGrain struct {
 	procedure, key, once string
-	hasJSON              bool // the headers announce plain JSON that is not empty
 	err                  *failure.Error
-	reply                []byte         // not nil if the call has already run
-	held                 int64          // the memory that is reserved for the reply
-	writer               preparedWriter // zero unless the call is in plain JSON
+	held                 int64 // the memory that is reserved for the reply
 }
 
 func grainOf(r *http.Request) *calledGrain {
 	to := &calledGrain{procedure: r.URL.Path}
-	to.hasJSON = r.ContentLength > 0 && r.Header.Get("Content-Encoding") == "" && strings.HasPrefix(r.Header.Get("Content-Type"), jsonType)
 	encoded := r.Header[httpBinaryKey]
 	for i, name := range encoded {
 		b, err := connect.DecodeBinaryHeader(name)
@@ -219,16 +219,11 @@ func (c rawCodec) Marshal(message any) ([]byte, error) {
 }
 
 // Unmarshal implements connect.Codec.
-func (c rawCodec) Unmarshal(data []byte, message any) (err error) {
+func (c rawCodec) Unmarshal(data []byte, message any) error {
 	m, ok := message.(*rawMessage)
 	if !ok {
 		return fmt.Errorf("server: cannot unmarshal into %T: not a raw message", message)
 	}
-	m.empty = len(data) == 0
-	m.json = c != "proto"
-	if m.json {
-		data, err = textfile.UTF8(data)
-	}
-	m.bytes = append([]byte(nil), data...)
-	return err
+	m.bytes, m.json = bytes.Clone(data), c != "proto"
+	return m.convert()
 }

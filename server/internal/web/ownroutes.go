@@ -117,11 +117,7 @@ func routeFailure(r *http.Request, err error) *failure.Error {
 // writeRouteError sends the error of a route. The error's own outcome describes only one call, so the
 // outcome of the request is unknown if the route may have written anything.
 func writeRouteError(w http.ResponseWriter, r *http.Request, e *failure.Error, wrote bool) {
-	response := withHeaders(connectError(e, ownDetails(e)), e)
-	if wrote {
-		response.Meta().Set(httpOutcome, failure.Unknown.String())
-	}
-	_ = errorWriter.Write(&withReason{ResponseWriter: w, short: true}, r, response) // fails only if the client has gone
+	errorResponse{failure: e, short: true, unknown: wrote}.write(w, r)
 }
 
 // readRequest checks a request from a page or from a client of the program, and decodes it into the pointer in. It returns the JSON.

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/wire/ownroute"
 )
 
@@ -93,9 +92,7 @@ func (k *keptResponse) replace(r *http.Request, repeat *ownroute.Repeat) {
 	clear(w.Header())
 	maps.Copy(w.Header(), k.preset)
 	if e := repeat.Err; e != nil {
-		response := withHeaders(connectError(e, nil), e)
-		response.Meta().Set(httpOutcome, failure.Unknown.String())
-		_ = errorWriter.Write(&withReason{ResponseWriter: w, short: true, final: repeat.Final}, r, response) // fails only if the client has gone
+		errorResponse{failure: e, short: true, unknown: true, final: repeat.Final}.write(w, r)
 		return
 	}
 	maps.Copy(w.Header(), first.Header)

@@ -52,7 +52,7 @@ func (rt *Routes) Site(s *Site) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if refused := rt.checkConn(r); refused != nil {
 			w.Header().Set("Connection", "close") // the body stays unread
-			writeError(w, r, connectFailure(refused))
+			writeError(w, r, refused)
 			return
 		}
 		checked.ServeHTTP(w, rt.cfg.Control.WithHeaders(r))

@@ -3,7 +3,6 @@ package web
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"mime"
@@ -96,10 +95,10 @@ func readJSON(r *http.Request, into proto.Message) error {
 	if err == nil {
 		return nil
 	}
-	if c := (*connect.Error)(nil); errors.As(err, &c) {
-		return c // the body was too large
+	if e := failureIn(err); e != nil {
+		return e // the body was too large
 	}
-	return connectFailure(failure.New(failure.InvalidField, "cannot decode message: %v", err))
+	return failure.New(failure.InvalidField, "cannot decode message: %v", err)
 }
 
 // lineSink writes one line of JSON per event. The lineSink also serves as the watch's transport.
@@ -128,19 +127,17 @@ func (s *lineSink) send(m any) error {
 
 func (s *lineSink) Answered(_ context.Context, o handles.Origin) { setOrigin(s.w.Header(), o) }
 
-func (*lineSink) Fail(ctx context.Context, e *failure.Error) error {
-	return withHeaders(connectError(e, detailsFor(ctx, e)), e)
-}
+func (*lineSink) Fail(_ context.Context, e *failure.Error) error { return e }
 
 // end reports why the watch has ended: as an error response if no event has been sent, and
 // otherwise as the last line.
 func (s *lineSink) end(err error) {
-	c := (*connect.Error)(nil)
-	if !errors.As(err, &c) {
+	e := failureIn(err)
+	if e == nil {
 		return // the client has disconnected
 	}
 	if !s.begun {
-		writeError(s.w, s.r, c)
+		writeError(s.w, s.r, e)
 		return
 	}
 	last := struct {
@@ -150,8 +147,8 @@ func (s *lineSink) end(err error) {
 			Message string `json:"message"`
 		} `json:"error"`
 	}{}
-	last.Error.Code = c.Code().String()
-	last.Error.Reason = c.Meta().Get(httpReason)
-	last.Error.Message = c.Message()
+	last.Error.Code = connect.Code(wire.Code(e)).String()
+	last.Error.Reason = e.Reason.String()
+	last.Error.Message = messageOf(e)
 	_ = json.NewEncoder(s.w).Encode(last)
 }
