@@ -74,8 +74,8 @@ func (ml *mail) noteBacklog(g *grain, ib *inbox) {
 	now.Slows, now.Large = fullness >= slowingFullness, fullness >= largeFullness
 	now.Line = ib.waits.line()
 	if held := ib.held.volume; held.n >= limits.Backlog || held.bytes >= mailBytes || (held.n > 0 && o != nil && o.n > o.tasks) {
-		blocked := ml.blockedBy(ib)
-		now.Blocked, times.Stuck = blocked.all, min(times.Stuck, blocked.until)
+		blocked, until := ml.blockedBy(ib)
+		now.Blocked, times.Stuck = blocked, min(times.Stuck, until)
 	}
 	if ib.held.volume.n > n/2 { // the messages that pass a failing one do not shorten the backlog
 		times.Moved = 0

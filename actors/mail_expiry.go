@@ -65,6 +65,9 @@ func (ml *mail) delaysExpiry(g *grain) bool {
 
 // lastBeforeExpiry returns a reminder that precedes the expiry, or nil.
 func (ml *mail) lastBeforeExpiry(g *grain, ib *inbox) (last *message) {
+	if ib.pastExpiry {
+		return nil
+	}
 	if ib.expiring != nil {
 		for _, msg := range ib.schedule.WithOrigin(ib.expiring.last) {
 			if ml.precedesExpiry(g, msg) {
@@ -113,8 +116,7 @@ func (ml *mail) sendLate(g *grain, ib *inbox, msg *message, sent *kind.Message) 
 	}
 	switch {
 	case sent.Timeout != 0:
-		ml.startTask(g, ib, msg, sent)
-		msg.Task.AfterExpiry = true
+		ml.startTask(g, ib, msg, sent, true)
 		return true
 	case sent.Due > s.clock.seen(): // the expiry cancels it
 		return true
@@ -253,7 +255,7 @@ func (ml *mail) endExpiring(g *grain, ib *inbox) {
 // the tasks, whose results must not revive the grain.
 func (ml *mail) expire(g *grain) {
 	ib := g.inbox()
-	if ib == nil {
+	if ib == nil || ib.pastExpiry {
 		return
 	}
 	for _, msg := range slices.Collect(ib.schedule.All) {
@@ -267,8 +269,21 @@ func (ml *mail) expire(g *grain) {
 		}
 	}
 	for _, msg := range ib.surplusTasks(g) {
-		msg.Task.AfterExpiry = true
-		ml.markChanged(g, msg)
+		if !msg.GetTask().GetAfterExpiry() {
+			msg.Task.AfterExpiry = true
+			ml.markChanged(g, msg)
+		}
 	}
 	ml.markSurplus(g, ib, record.ExpiredTasks)
+	ib.pastExpiry = ib.read
+	for msg := range ib.all {
+		ib.noteForExpiry(g, msg)
+	}
+}
+
+// noteForExpiry clears the field pastExpiry if an expiry may have to wait for a message, remove it or mark it.
+func (ib *inbox) noteForExpiry(g *grain, msg *message) {
+	if ib.pastExpiry && msg.GetKey() == g.key && msg.GetFromKey() == g.key && (msg.GetDueAtMs() != 0 || msg.isSurplus()) {
+		ib.pastExpiry = msg.GetTask().GetAfterExpiry() && msg.GetRefusal() == nil
+	}
 }

@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/isolation/crashes"
@@ -25,7 +26,7 @@ const (
 	crowdRest  = int64(time.Second / time.Millisecond)
 	// maxBlocked limits the senders that an inbox bars. The others can still fill it.
 	maxBlocked = 1000
-	// blockedAge is the time in milliseconds for which a list of maxBlocked senders is used after it has become outdated.
+	// blockedAge is the least time in milliseconds between two lists of those senders, if the inbox has more queues.
 	blockedAge = 100
 )
 
@@ -43,10 +44,12 @@ type heldQueues struct {
 
 // blockedSenders are the senders of held queues that have not stalled.
 type blockedSenders struct {
-	all      []messaging.Grain
-	until    int64 // when the first of them stalls
-	listedAt int64
-	outdated bool
+	all []messaging.Grain
+	// until is when the first one stalls whose message fails. The deferred ones stall together, at a time that each pass moves.
+	until       int64
+	anyDeferred bool
+	listedAt    int64
+	outdated    bool
 }
 
 // noteHeld is called after a message of a queue has been added or has changed.
@@ -81,8 +84,24 @@ func (ib *inbox) setHeld(q *senderQueue, held bool) {
 	} else {
 		ib.held.volume.add(q.volume, -1)
 	}
-	if ib.held.blocked != nil {
-		ib.held.blocked.outdated = true
+	if b := ib.held.blocked; b != nil {
+		b.outdated = true
+		if !held && ib.queues.count() > maxBlocked {
+			b.remove(q.barredAs())
+		}
+	}
+}
+
+// barredAs returns the entry of a queue's sender in blockedSenders.
+func (q *senderQueue) barredAs() messaging.Grain {
+	from := q.first().sender()
+	return messaging.GrainAt(kind.Address{Kind: from.kind, Key: from.key})
+}
+
+// remove does not modify the list, which others may have kept.
+func (b *blockedSenders) remove(sender messaging.Grain) {
+	if i := slices.Index(b.all, sender); i >= 0 {
+		b.all = slices.Concat(b.all[:i], b.all[i+1:])
 	}
 }
 
@@ -184,12 +203,39 @@ func (ml *mail) stallsAt(ib *inbox, q *senderQueue) int64 {
 	}
 }
 
-// blockedBy returns the senders for which an inbox has no room if its held queues are too long. The caller may keep the list.
-func (ml *mail) blockedBy(ib *inbox) *blockedSenders {
-	now := ml.shard.now()
-	if b := ib.held.blocked; b != nil && now < b.until && (!b.outdated || (ib.queues.count() > maxBlocked && now < b.listedAt+blockedAge)) {
-		return b
+// blockedBy returns the senders for which an inbox has no room if its held queues are too long, and when the first of them
+// stalls. The caller may keep the list.
+func (ml *mail) blockedBy(ib *inbox) (all []messaging.Grain, until int64) {
+	if b := ib.held.blocked; b == nil || ml.shard.now() >= min(ml.firstStall(ib, b), ml.relistAt(ib, b)) {
+		ib.held.blocked = ml.listBlocked(ib)
 	}
+	return ib.held.blocked.all, ml.firstStall(ib, ib.held.blocked)
+}
+
+func (ml *mail) firstStall(ib *inbox, b *blockedSenders) int64 {
+	if b.anyDeferred {
+		return min(b.until, ml.stallAfter(ib, ib.held.expectedAt))
+	}
+	return b.until
+}
+
+// relistAt returns when a list must gain the senders whose queues have become held. That visits many queues, so it must
+// not follow each pass of a large crowd.
+func (ml *mail) relistAt(ib *inbox, b *blockedSenders) int64 {
+	switch {
+	case !b.outdated:
+		return messaging.Never
+	case ib.queues.count() <= maxBlocked:
+		return 0
+	case len(b.all) < maxBlocked/2:
+		return b.listedAt + blockedAge
+	default:
+		return b.listedAt + ml.patience()
+	}
+}
+
+func (ml *mail) listBlocked(ib *inbox) *blockedSenders {
+	now := ml.shard.now()
 	b := &blockedSenders{until: messaging.Never, listedAt: now}
 	for q := range ib.queues.all {
 		if len(b.all) == maxBlocked {
@@ -198,12 +244,16 @@ func (ml *mail) blockedBy(ib *inbox) *blockedSenders {
 		if !q.held {
 			continue
 		}
-		if at := ml.stallsAt(ib, q); at > now {
-			from := q.first().sender()
-			b.all = append(b.all, messaging.GrainAt(kind.Address{Kind: from.kind, Key: from.key}))
+		at := ml.stallsAt(ib, q)
+		if at <= now {
+			continue
+		}
+		b.all = append(b.all, q.barredAs())
+		if q.first().deferred() {
+			b.anyDeferred = true
+		} else {
 			b.until = min(b.until, at)
 		}
 	}
-	ib.held.blocked = b
 	return b
 }

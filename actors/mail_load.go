@@ -51,6 +51,9 @@ func (ml *mail) nextPage(g *grain) inboxPage {
 		page.maxMessages, page.maxBytes = max(page.maxMessages, int32(ib.size())), int32(max(mailBytes, min(ib.bytes, ml.shard.rt.budget.LoadShare())))
 	case ib.read && ib.overflow != nil && ib.overflow.commits == 0:
 		page.from, page.latest = ib.overflow.resume, ib.overflow.requested
+		if size := ml.surplusPage(); ib.overflow.tasks > 0 {
+			page.maxMessages, page.maxBytes = int32(size.n), int32(size.bytes)
+		}
 	}
 	if page.from == 0 && ml.inboxes.Excludes(g.inboxAddress()) {
 		page.end = lastPage

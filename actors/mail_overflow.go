@@ -216,8 +216,8 @@ func (ml *mail) lacksRoomFor(ib *inbox, msg *message) bool {
 	case msg.ofFeed(): // release 0.10.0 would not apply the mark of a purge to an entry
 		return ml.isFullOfEntries(ib) && ml.shard.rt.useNewForms()
 	case msg.isSurplus():
-		q := ib.queues.of(msg)
-		return q != nil && (q.volume.n >= ml.shard.rt.cfg.Mail.Page || q.volume.bytes >= mailBytes)
+		q, page := ib.queues.of(msg), ml.surplusPage()
+		return q != nil && (q.volume.n >= page.n || q.volume.bytes >= page.bytes)
 	default:
 		return ml.isFull(ib)
 	}
@@ -259,7 +259,7 @@ const (
 // that cannot run.
 func (ml *mail) spill(g *grain, ib *inbox) {
 	s := ml.shard
-	if !s.rt.durable {
+	if !s.rt.durable || (ib.overflow == nil && ib.queues.volume.n == ib.queues.count()) { // no queue has a later message
 		return
 	}
 	now, weight, anyStalled := s.now(), ib.weight(), false

@@ -42,7 +42,20 @@ func (ml *mail) hasRoomForTask(g *grain, ib *inbox, method string) bool {
 
 // takeTheirShare reports whether some tasks take as much of an inbox as the backlog for which messages wait.
 func (ml *mail) takeTheirShare(tasks volume) bool {
-	return ml.fullnessOf(tasks.n, tasks.bytes, tasks.reachesMailLimit()) >= largeFullness
+	isLarge := tasks.reachesMailLimit() || (ml.shard.rt.lacksMemory() && (tasks.n >= mailLimit/scarcity || tasks.bytes >= mailBytes/scarcity))
+	return ml.fullnessOf(tasks.n, tasks.bytes, isLarge) >= largeFullness
+}
+
+// scarcity divides what each grain may keep of its tasks while the node lacks memory.
+const scarcity = 16
+
+// surplusPage returns how many surplus tasks with one method are in memory at a time.
+func (ml *mail) surplusPage() volume {
+	rt := ml.shard.rt
+	if rt.lacksMemory() {
+		return volume{n: max(1, rt.cfg.Mail.Page/scarcity), bytes: mailBytes / scarcity}
+	}
+	return volume{n: rt.cfg.Mail.Page, bytes: mailBytes}
 }
 
 // tasksWith returns the part of inbox.tasks that has a method.
@@ -61,6 +74,7 @@ func (ib *inbox) tasksWith(method string) volume {
 // keepSurplus adds a new task to the end of its queue.
 func (ml *mail) keepSurplus(g *grain, ib *inbox, msg *message) {
 	msg.DueAtMs = 0
+	ib.noteForExpiry(g, msg)
 	if ml.keepOrOverflow(g, ib, msg) {
 		ml.scheduleTurn(ml.shard.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
 	}

@@ -3,6 +3,7 @@ package grains_test
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -294,5 +295,29 @@ func TestCrowdPassesALimitWithFewTries(t *testing.T) {
 				t.Errorf("%d waiters took %d tries, and %d writes of messages", crowd, tries, written.Load())
 			}
 		})
+	}
+}
+
+// TestPassCostsTheSameInALargeCrowd counts allocations, so it must not run in parallel.
+func TestPassCostsTheSameInALargeCrowd(t *testing.T) {
+	allocations := make(map[int]uint64)
+	for _, crowd := range []int{200, 1500} {
+		bubble.Subtest(t, fmt.Sprint(crowd), func(t *testing.T) {
+			n := newBushes(t, actors.Config{Store: durableStore()})
+			for i := range crowd {
+				if _, err := joinCrowd.Call(t.Context(), n, fmt.Sprint("waiter", i), "messages"); err != nil {
+					t.Fatal(err)
+				}
+			}
+			bubble.Pass(10 * limitPeriod)
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			bubble.Pass(100 * limitPeriod)
+			runtime.ReadMemStats(&after)
+			allocations[crowd] = (after.Mallocs - before.Mallocs) / 100
+		})
+	}
+	if few, many := allocations[200], allocations[1500]; many > 3*few {
+		t.Errorf("a pass takes %d allocations in a crowd of 200, and %d in one of 1,500", few, many)
 	}
 }

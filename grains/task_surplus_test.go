@@ -8,11 +8,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/VictoriaMetrics/metrics"
+
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // A webPage has the number N. The pages form a tree, in which each links to ten more, up to the number Last.
@@ -143,6 +147,27 @@ func TestCrawlOfTasksEnds(t *testing.T) {
 	}
 }
 
+// Each of these grains has more open pages than the whole node has memory.
+func TestManyCrawlsShareTheBudget(t *testing.T) {
+	t.Parallel()
+	bubble.Subtest(t, "twelve", func(t *testing.T) {
+		const crawls, last, budget = 12, 110, 4 << 20
+		set := metrics.NewSet()
+		n := newCrawlers(t, actors.Config{Store: durableStore(), MemoryBudget: budget, TaskLimit: 20, Metrics: set})
+		for i := range crawls {
+			n.check(beginCrawl.Call(t.Context(), n, fmt.Sprint("k", i), webPage{Last: last, Pad: strings.Repeat("x", 40<<10)}))
+		}
+		most := 0.0
+		for i := 0; i < 300 && n.fetches.Load() < crawls*(last+1); i++ {
+			bubble.Pass(time.Second)
+			most = max(most, set.GetOrCreateGauge("quern_shard_resident_bytes", nil).Get()/budget)
+		}
+		if most > 3 || n.fetches.Load() != crawls*(last+1) {
+			t.Errorf("the grains have taken %.1f times the budget, for %d fetches", most, n.fetches.Load())
+		}
+	})
+}
+
 func TestSurplusTasksSurviveCrashes(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(6) {
@@ -235,6 +260,29 @@ func TestSurplusTasksFollowTheEndOfTheirGrain(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Each result of such a task makes the grain expire again, which must not cost a write of all the others.
+func TestTasksOfAnExpiredGrainAreMarkedOnce(t *testing.T) {
+	t.Parallel()
+	bubble.Subtest(t, "a crawl", func(t *testing.T) {
+		const last = 400
+		store := durableStore()
+		var written atomic.Int64
+		store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			n, _ := inboxChanges(c)
+			written.Add(int64(n))
+			return c.Do()
+		})
+		n := newCrawlers(t, actors.Config{Store: store, Mail: actors.MailLimits{Inbox: 40, Page: 200}})
+		n.check(beginCrawl.Call(t.Context(), n, "k", webPage{Last: last}))
+		bubble.Pass(2500 * time.Millisecond)
+		n.check(orderCrawler.Call(t.Context(), n, "k", "expire"))
+		bubble.Pass(5 * time.Minute)
+		if c := n.show(); c != (crawler{}) || n.fetches.Load() != last+1 || written.Load() > 5*last {
+			t.Errorf("the crawler is %+v after %d fetches, and %d writes of messages", c, n.fetches.Load(), written.Load())
+		}
+	})
 }
 
 // An operator has dropped the first tasks, and the pause keeps the others from taking their places.
