@@ -106,6 +106,7 @@ type node struct {
 	local       *local
 	srv         *server.Server
 	deliver     atomic.Pointer[deliveryHook]
+	reported    atomic.Pointer[func()] // is called for each report of an attempt
 
 	mu      sync.Mutex // guards the fields below
 	wrong   map[uint32]routing.Owner
@@ -348,6 +349,9 @@ func (n *node) PauseShards(context.Context, *quernv1.PeerServicePauseShardsReque
 
 // ReportAttempt implements server.Peer.
 func (n *node) ReportAttempt(context.Context, *quernv1.PeerServiceReportAttemptRequest) (*quernv1.PeerServiceReportAttemptResponse, error) {
+	if hook := n.reported.Load(); hook != nil {
+		(*hook)()
+	}
 	return &quernv1.PeerServiceReportAttemptResponse{}, nil
 }
 

@@ -259,7 +259,7 @@ func (r *Router) peerOf(o Owner) *peer {
 	key := peerKey{node: o.Node, addr: o.Addr}
 	p := r.peers[key]
 	if p == nil {
-		p = &peer{router: r, peerKey: key}
+		p = &peer{router: r, peerKey: key, reports: make(chan struct{}, peerReports)}
 		r.peers[key] = p
 	}
 	return p
