@@ -240,7 +240,7 @@ func (ts *tasks) forget(a *taskAttempt) {
 	ts.unlist(a)
 	if a.remote != nil {
 		ts.strays = slices.DeleteFunc(ts.strays, func(stray *taskAttempt) bool { return stray == a })
-		close(a.remote.ended)
+		a.remote.drop(a.stage == attemptRunning)
 		return
 	}
 	a.slot.Free()

@@ -22,13 +22,25 @@ const (
 	silenceTimeout = awayTimeout + reportEvery
 	// goneTimeout replaces it for a runner that the cluster believes to be dead.
 	goneTimeout = 3 * reportEvery
+	// strayTimeout is how long a runner takes to learn that its attempt is canceled, and to abandon it.
+	strayTimeout = reportEvery + slowGrace
 )
 
 // remoteRun is what an owner knows about an attempt that it has adopted.
 type remoteRun struct {
 	runner []byte
 	heard  time.Time
-	ended  chan struct{} // closed when the shard drops the attempt
+	ended  chan struct{} // see drop
+}
+
+// drop closes r.ended when the shard drops the attempt. If that is still running, the activation has ended, and no
+// further report will arrive. But an attempt that waits for it may go on after a move.
+func (r *remoteRun) drop(isRunning bool) {
+	if isRunning {
+		time.AfterFunc(strayTimeout, func() { close(r.ended) })
+	} else {
+		close(r.ended)
+	}
 }
 
 // adopt returns the attempt that a task's record names, or nil if there is none or it cannot be running. The task must have no

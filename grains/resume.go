@@ -111,8 +111,7 @@ func (t *TaskTurn) MarkSkipped() {
 }
 
 // AwaitStrays waits for the attempts that the task's grain had canceled when this one began, and that run on a former owner
-// of its shard. It returns once they have returned or been abandoned, their node is gone, or the shard moves again. It fails
-// only if t is done.
+// of its shard. It returns once they have returned or been abandoned, or their node is gone. It fails only if t is done.
 //
 // Audience: libraries.
 func (t *TaskTurn) AwaitStrays() error {

@@ -717,16 +717,24 @@ func (w *theater) libraryKinds(name string) []*grains.Kind {
 
 func TestUndoWaitsForAMovedStep(t *testing.T) {
 	t.Parallel()
-	inTheater(t, node.StoreReplicated, "", func(w *theater) {
-		must(w, tour.Start.Call, "k", 50)
-		w.move()
-		must(w, tour.Cancel.Call, "k", "")
-		w.pass(10 * time.Second)
-		steps, undos := w.performances("travel"), w.performances("home")
-		if len(steps) != 1 || len(undos) != 1 || undos[0].began.Sub(steps[0].stopped) < 3*time.Second {
-			w.Errorf("the attempts of the step are %+v, and those of its undo function %+v", steps, undos)
-		}
-	})
+	for name, movesAgain := range map[string]bool{"one move": false, "another after the cancellation": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			inTheater(t, node.StoreReplicated, "", func(w *theater) {
+				must(w, tour.Start.Call, "k", 50)
+				w.move()
+				must(w, tour.Cancel.Call, "k", "")
+				if movesAgain {
+					w.move()
+				}
+				w.pass(10 * time.Second)
+				steps, undos := w.performances("travel"), w.performances("home")
+				if len(steps) != 1 || len(undos) != 1 || undos[0].began.Sub(steps[0].stopped) < 3*time.Second {
+					w.Errorf("the attempts of the step are %+v, and those of its undo function %+v", steps, undos)
+				}
+			})
+		})
+	}
 }
 
 func TestAMovedJobCountsAsRunning(t *testing.T) {
