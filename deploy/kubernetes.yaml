@@ -85,6 +85,7 @@ spec:
         prometheus.io/port: "7412"
     spec:
       # Enough for preStop, the node's drain timeout (25 s), and Consul's departure.
+      # If you set QUERN_DRAIN_TIMEOUT for long tasks, keep this 35 s above it.
       terminationGracePeriodSeconds: 60
       enableServiceLinks: false # service links would add variables that begin with QUERN_
       automountServiceAccountToken: false

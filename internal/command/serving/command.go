@@ -32,7 +32,11 @@ import (
 	"github.com/quern-io/quern/keyspace"
 )
 
-const defaultData = "./quern-data"
+const (
+	defaultData = "./quern-data"
+	// exitTime is how long systemd is asked to wait for the process beyond the drain timeout.
+	exitTime = 10 * time.Second
+)
 
 // Command is the serve command.
 type Command struct {
@@ -156,6 +160,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	notify(ctx, log, daemon.SdNotifyReady)
 	routes.followNode(ctx)
 	notify(ctx, log, daemon.SdNotifyStopping)
+	notify(ctx, log, fmt.Sprint("EXTEND_TIMEOUT_USEC=", (k.DrainTimeout+exitTime).Microseconds()))
 	log.InfoContext(ctx, "node is stopping", slog.String("node", file.Node), slog.Duration("drain_timeout", k.DrainTimeout))
 	if err := k.drain(ctx, n, routes, again); err != nil {
 		return err

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// TestServeTellsSystemd checks the notifications that a unit with Type=notify waits for.
+// TestServeTellsSystemd checks the notifications that a unit with Type=notify waits for. The unit's own timeout must not
+// cut a longer drain short.
 func TestServeTellsSystemd(t *testing.T) {
 	clearEnv(t)
 	socket := filepath.Join(t.TempDir(), "notify")
@@ -17,13 +18,13 @@ func TestServeTellsSystemd(t *testing.T) {
 	}
 	defer systemd.Close()
 	t.Setenv("NOTIFY_SOCKET", socket)
-	if got := newFake().try(t, "--store", "memory"); got.code != 0 {
+	if got := newFake().try(t, "--store", "memory", "--drain-timeout", "5m"); got.code != 0 {
 		t.Fatal(got)
 	}
 	if err := systemd.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"READY=1", "STOPPING=1"} {
+	for _, want := range []string{"READY=1", "STOPPING=1", "EXTEND_TIMEOUT_USEC=310000000"} {
 		text := make([]byte, 100)
 		n, err := systemd.Read(text)
 		if err != nil || string(text[:n]) != want {
