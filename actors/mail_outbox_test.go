@@ -372,7 +372,7 @@ func TestInboxWithoutTimer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		stranded := storage.Record{Key: record.AppendMailKey(nil, "Inbox", "bob", 1), Value: msg}
+		stranded := storage.Record{Key: record.AppendMailKey(nil, "Inbox", "bob", 1<<32), Value: msg}
 		if v := store.Commit(t.Context(), []storage.Batch{{Shard: shard, Epoch: rows[0].Epoch, Records: []storage.Record{stranded}}}); v[0].Err != nil {
 			t.Fatal(v[0].Err)
 		}

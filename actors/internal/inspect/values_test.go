@@ -42,6 +42,7 @@ var byteFields = map[string]string{
 	"Listing.entries":        "they follow from the state",
 	"MessageRecord.store_id": "an ID of the runtime",
 	"TaskRecord.store_id":    "an ID of the runtime",
+	"TaskRecord.runner":      "an ID of the runtime",
 }
 
 // TestEveryFieldThatCanHaveAValueIsKnown fails if a hold or a message gets a new field of bytes, at any depth.

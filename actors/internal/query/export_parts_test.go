@@ -139,7 +139,7 @@ func TestExportOfMessagesKeepsToTheBudget(t *testing.T) {
 	const messages = 1000
 	var records table
 	for i := range uint64(messages) {
-		records.put(shardOfK, record.AppendMailKey(nil, "Box", "k", i+1), nil)
+		records.put(shardOfK, record.AppendMailKey(nil, "Box", "k", record.MarkCount+i), nil)
 	}
 	s, q := newScanner(&records), &quernv1.TransferServiceExportRequest{Kind: "Box", Limit: 10}
 	s.MemoryBudget = 1 << 20

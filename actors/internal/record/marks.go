@@ -6,7 +6,7 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// The lowest numbers of an inbox belong to marks, which thus precede all messages. A mark stands for a change that some stored
+// The lowest numbers of an inbox belong to marks, which precede all messages, because no epoch is 0. A mark stands for a change that some stored
 // messages have yet to undergo. Its OriginNumber is the highest number of those.
 const (
 	// PurgedMessages marks a purge.
