@@ -69,6 +69,8 @@ type health struct {
 	ailedAt, probation time.Duration
 	returnedAt         time.Duration
 	stuckSince         time.Duration
+	// recalled is set if this node has had to return, and has not been well since. It then cannot relapse.
+	recalled bool
 
 	// sessionlessAt is when this node last had no session, and displacedAt is when it saw that the placement no longer
 	// gives it any shard. It has dropped out if both happen together, which an outage of the whole cluster does not cause.
@@ -344,6 +346,7 @@ func (c *core) stepAside() {
 	if why != nil || flaps || c.session == "" {
 		h.ailedAt = now
 	}
+	h.recalled = h.recalled && why != nil
 	switch {
 	case h.aside == nil && flaps && spared:
 		if now-h.returnedAt > flapWithin {
@@ -353,7 +356,9 @@ func (c *core) stepAside() {
 		log.Warn("stepping aside; other nodes keep this node's shards", node, slog.Any("err", errFlaps))
 		c.setAside(errFlaps)
 	case h.aside == nil && why != nil && c.mayStepAside():
-		h.prolongProbation()
+		if !h.recalled {
+			h.prolongProbation()
+		}
 		if h.returnedAt == 0 || now-h.returnedAt > forgetAfter {
 			h.probation = 0
 		}
@@ -365,6 +370,7 @@ func (c *core) stepAside() {
 		c.setAside(nil)
 	case h.aside != nil && c.isNeeded():
 		log.Warn("no other node accepts shards, so this node does again", node, slog.Any("err", h.aside))
+		h.recalled = true
 		c.setAside(nil)
 	case h.aside != nil && why != nil:
 		h.aside = why
@@ -428,7 +434,9 @@ func (c *core) mayStepAside() bool {
 		return c.status.state() == cluster.Cordoned && c.othersReady() && c.hasAssigned(unwanted)
 	}
 	risksStates := !c.ctl.cfg.Shared && c.shardsServed() > 0 // a move that fails halfway would lose them
-	cutOff := errors.Is(c.health.sick, ErrBadLink) && c.fresh && !c.awaitsAnswer()
+	// If all nodes have bad links, they are recalled together, and each would at once take the others for a way out.
+	isRested := !c.health.recalled || c.lasted(c.health.returnedAt, asideAfter)
+	cutOff := errors.Is(c.health.sick, ErrBadLink) && c.fresh && !c.awaitsAnswer() && isRested
 	return (cutOff || c.health.peerFor >= asideAfter) && c.othersReady() && !risksStates
 }
 

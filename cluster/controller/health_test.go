@@ -219,6 +219,24 @@ func TestAllNodesSick(t *testing.T) {
 	})
 }
 
+// TestRecalledNodeHasNoRelapse checks that a node gets no probation for the returns that were forced on it while it was sick.
+func TestRecalledNodeHasNoRelapse(t *testing.T) {
+	t.Parallel()
+	withTrio(t, func(w *testCluster, a, b, c *node) {
+		b.kill()
+		c.plant(&c.sick, controller.ErrBadLink)
+		for range 3 {
+			w.settle(20*time.Second, a)
+			a.kill()
+			w.settle(20*time.Second, c)
+			a = w.start("a")
+		}
+		w.settle(20*time.Second, a)
+		c.plant(&c.sick, nil)
+		w.settle(5*time.Second, a, c)
+	})
+}
+
 // TestSickNodeIsNeeded checks that a sick node serves shards while no other node accepts them.
 func TestSickNodeIsNeeded(t *testing.T) {
 	t.Parallel()
