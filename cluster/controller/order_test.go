@@ -1,6 +1,7 @@
 package controller_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -57,4 +58,39 @@ func TestOrders(t *testing.T) {
 		w.putOrder(nodes[1], "c", cluster.Order{})
 		w.settle(10*time.Second, nodes...) // c is no longer cordoned
 	})
+}
+
+// lateCordons is an authority in which the announcement of a cordon fails, and still takes effect after a delay.
+type lateCordons struct {
+	cluster.Authority
+
+	delay time.Duration
+}
+
+func (a lateCordons) Announce(ctx context.Context, s cluster.Session, state cluster.State) error {
+	if state != cluster.Cordoned {
+		return a.Authority.Announce(ctx, s, state)
+	}
+	time.AfterFunc(a.delay, func() { _ = a.Authority.Announce(context.WithoutCancel(ctx), s, state) })
+	return cluster.ErrUnreachable
+}
+
+func TestFailedAnnouncementIsTakenBack(t *testing.T) {
+	t.Parallel()
+	for _, delay := range []time.Duration{0, 3 * time.Second} {
+		bubble(t, 1, 8, true, func(w *testCluster) {
+			w.authority = func(a cluster.Authority) cluster.Authority { return lateCordons{a, delay} }
+			a, b := w.start("a"), w.start("b")
+			w.settle(10*time.Second, a, b)
+			w.putOrder(a, "b", cluster.Order{Cordoned: true})
+			w.run(time.Second)
+			w.putOrder(a, "b", cluster.Order{})
+			w.run(10 * time.Second)
+			for _, m := range a.controller.View().Members {
+				if m.State != cluster.Ready {
+					t.Errorf("after an announcement that was %v late, %s is %s", delay, m.Name, m.State)
+				}
+			}
+		})
+	}
 }

@@ -152,7 +152,7 @@ func (c *core) endSession() {
 
 func (c *core) sessionBegan(s cluster.Session, announced cluster.State) {
 	c.session = s
-	c.status.announced = announced
+	c.status.announced, c.status.inDoubt = announced, false
 	c.dirty = true
 	c.placement.resetMissing(c)
 	c.rereadTable() // an authority that can open sessions can serve reads too

@@ -3,6 +3,7 @@ package controller
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/cluster"
@@ -33,6 +34,9 @@ type nodeStatus struct {
 	announceAt time.Duration
 	waiting    []chan struct{}
 	patience   patience
+	// A failed announcement can still take effect, even after a later one. From then on, mayBeLate is set, and inDoubt
+	// is set whenever the others may see another state than the one that was announced.
+	mayBeLate, inDoubt bool
 	// The field "order" is the operator's order for this node. The field "lost" is set if the
 	// authority has lost the order, which must then be written again. putDue is set while that
 	// write is due, and the field "putting" is set while the write is in progress.
@@ -158,7 +162,7 @@ func (c *core) setState() {
 func (c *core) announce(ctx context.Context) {
 	m, state := &c.status, c.status.state()
 	switch {
-	case m.announced == state:
+	case m.announced == state && !m.inDoubt && !m.announcing:
 		m.announceAt = never
 		for _, done := range m.waiting {
 			close(done)
@@ -172,6 +176,7 @@ func (c *core) announce(ctx context.Context) {
 		return
 	}
 	m.announcing, m.announceAt = true, never
+	m.inDoubt = false
 	ctl, session, timeout := c.ctl, c.session, m.patience.timeout()
 	ctl.running.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -189,10 +194,20 @@ func (c *core) announceDone(session cluster.Session, state cluster.State, err er
 	case session != c.session:
 	case err != nil:
 		c.status.announceAt = c.now() + announceRetry
+		c.status.mayBeLate, c.status.inDoubt = true, true
 		c.ctl.cfg.Logger.Warn("announcing the node's state failed; retrying", slog.Any("err", err))
 	default:
 		c.status.announced, c.placement.recompute = state, true
 	}
+}
+
+// checkAnnounced compares this node's entry in a list of members with the state that it has announced.
+func (c *core) checkAnnounced(members []cluster.Member) {
+	m := &c.status
+	isWrong := func(one cluster.Member) bool {
+		return one.Incarnation == c.ctl.cfg.Member.Incarnation && one.State != m.announced
+	}
+	m.inDoubt = m.inDoubt || (m.mayBeLate && slices.ContainsFunc(members, isWrong))
 }
 
 // skewedAtStart reports whether the clock skew is too large or unknown, before this node joins.

@@ -193,6 +193,7 @@ func (c *core) readMembers(m cluster.Members) {
 	for _, process := range m.List {
 		c.latest[process.Name] = process
 	}
+	c.checkAnnounced(m.List)
 	m.List = supersede(m.List, c.ctl.self())
 	c.members, c.dirty = m, true
 	c.placement.recompute, c.moves.pending = true, true
