@@ -120,6 +120,7 @@ func (d *DB) Open() error {
 	for i := range o.Levels {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(filterBits)
 	}
+	separateBlocks(o)
 	if err := removeUnneeded(o.FS, d.o.Dir); err != nil {
 		return err
 	}

@@ -66,8 +66,9 @@ func (d *DB) Scan(ctx context.Context, r Range, yield func(key, value []byte) bo
 	}
 	t := d.tails.Load()
 	it, err := d.newIter(&pebble.IterOptions{
-		LowerBound: appendStateKey(nil, r.Shard, r.From),
-		UpperBound: upperBound(r.Shard, r.To),
+		LowerBound:      appendStateKey(nil, r.Shard, r.From),
+		UpperBound:      upperBound(r.Shard, r.To),
+		PointKeyFilters: r.blockFilters(),
 	})
 	if err != nil {
 		return fmt.Errorf("scan shard %d: %w", r.Shard, err)

@@ -120,6 +120,10 @@ func (s *testStore) write(first, end, step, size int) {
 		_, _ = s.noise.Read(value)
 		b.Records = append(b.Records, storage.Record{Key: numbered(i), Value: value, Delete: size == deletion})
 	}
+	s.apply(b)
+}
+
+func (s *testStore) apply(b *storage.Batch) {
 	t := s.Active()
 	content := payload.AppendBatch(t.Room(payload.BatchBound(b)), b)
 	_, err := t.Apply([]payload.Row{{Epoch: 1}}, content, t.Accept(len(content)))
