@@ -170,7 +170,8 @@ func (ib *inbox) isLarge() bool { return ib.overflow != nil || ib.reported.Liste
 
 // keepArrival adds a message that has been delivered to an inbox.
 func (ml *mail) keepArrival(g *grain, ib *inbox, msg *message) (inMemory bool) {
-	if !ib.read || !(ib.isLarge() || (msg.ofFeed() && ml.isFullOfEntries(ib))) || !msg.mayOverflow(g) {
+	isLarge := ib.isLarge() || (msg.ofFeed() && ml.isFullOfEntries(ib))
+	if !isLarge || !ib.read || !msg.mayOverflow(g) {
 		ml.keep(g, ib, msg)
 		return true
 	}

@@ -8,12 +8,13 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// This file divides the memory budget among the work in progress. There are five types of such work, and each has its
+// This file divides the memory budget among the work in progress. There are six types of such work, and each has its
 // own limit, so that none can hold up another:
 //
 //	work                        limit                  beyond the limit
 //	task attempts               slots, and one room    the task waits in the store; see tasks_queue.go
 //	slow handlers of messages   slots, and one room    the message waits in the store; see waits_slots.go
+//	reruns of messages          a few for each shard   the message waits in the store; see waits_reruns.go
 //	slow handlers of calls      two rooms or more      the call gets OVERLOADED
 //	effects of transactions     one room               the transaction gets OVERLOADED, or LIMIT if it can never fit
 //	messages in transit         one room               the turn of a message waits, and a call gets OVERLOADED

@@ -7,7 +7,8 @@ type waits struct {
 	part
 	parked parkedCalls
 	// Invariant: each running handler is at its index, and belongs to this activation.
-	slow slowCalls
+	slow   slowCalls
+	reruns messageReruns
 }
 
 func (wt *waits) audit(a *audit) {

@@ -33,6 +33,8 @@ type slotWait struct {
 	// The next commit stores an entry with these fields, unless ticket is 0.
 	ticket uint64
 	label  record.TaskLabel
+
+	forRerun bool // see waits_reruns.go
 }
 
 // handlerSlot is the slot of a call that processes a message. The call has it until it is completed.
@@ -48,8 +50,13 @@ func (h *handlerSlot) Completed(uint64, error) {
 func (wt *waits) beginMessage(g *grain, c *call, handler kind.Slow, msg *message) bool {
 	s := wt.shard
 	slot, hasSlot := c.done.(*handlerSlot)
-	// A rerun does not wait for other systems, and the calls of an expiring grain must not wait for a slot.
-	if !hasSlot && stopOf(handler) == runsSlow && !g.inbox().awaitedForExpiry() {
+	// The calls of an expiring grain must not wait for a slot.
+	mayWait := !hasSlot && !g.inbox().awaitedForExpiry()
+	if mayWait && stopOf(handler) == lacksEntry && wt.freeReruns() <= 0 {
+		wt.awaitRerun(g, msg)
+		return false
+	}
+	if mayWait && stopOf(handler) == runsSlow {
 		slotQueue := s.rt.handlerSlots.Find(c.kindIndex, msg.handler()).SlotQueue(false)
 		if !s.tasks.takeSlot(slotQueue) {
 			wt.awaitSlot(g, msg)

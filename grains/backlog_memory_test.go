@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
@@ -151,4 +152,43 @@ func TestBacklogsDrainWithinTheBudget(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestMessagesReadTheirEntriesInTurn restarts a small node whose publishers all have to read an entry, on a slow disk.
+func TestMessagesReadTheirEntriesInTurn(t *testing.T) {
+	t.Parallel()
+	bubble.Subtest(t, "publishers", func(t *testing.T) {
+		const publishers = 200
+		p := newPress(t, actors.Config{MemoryBudget: 4 << 20})
+		p.rig().pause()
+		for _, key := range readerKeys(publishers) {
+			err := p.tryAt(key, func(_ *paper, t *grains.Turn) error {
+				issues.Subscribe(t, receive, "r")
+				appendIssue(t, 0)
+				return nil
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		p.restart()
+		var scans atomic.Int64
+		p.store.OnScan(func(scan faultstore.Scan) error {
+			scans.Add(1)
+			defer scans.Add(-1)
+			letPass(10 * time.Millisecond)
+			return scan.Do()
+		})
+		p.rig().resume()
+		most := int64(0)
+		for end := time.Now().Add(8 * time.Second); len(p.reader("r").Got) < publishers; bubble.Pass(5 * time.Millisecond) {
+			most = max(most, scans.Load())
+			if time.Now().After(end) {
+				t.Fatalf("%d entries have arrived", len(p.reader("r").Got))
+			}
+		}
+		if most == 0 || most > 8*pressShards {
+			t.Errorf("%d scans have run at once", most)
+		}
+	})
 }

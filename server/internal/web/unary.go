@@ -99,7 +99,7 @@ func (rt *Routes) runUnary(x *exchange, answer unaryFunc) ([]byte, error) {
 		}
 		ctx, cancel := context.WithTimeout(x.info.Context, timeout)
 		defer cancel()
-		x.info.Context = ctx
+		x.info.Context = ctx //nolint:fatcontext // an exchange serves one call
 	}
 	request, err := x.read()
 	if err == nil && encoding == "gzip" && len(request) > 0 {
