@@ -42,6 +42,7 @@ var patches = []patch{
 	{"runtime/proc.go", "globrunqput", "", "if replayDefers(gp) { return };"},
 	{"runtime/proc.go", "schedule", "", "replaySchedule();"},
 	{"runtime/proc.go", "gosched_m", "", "replayYield(gp);"},
+	{"runtime/chan.go", "makechan", "", "replayPreempt();"},
 	{"runtime/coro.go", "coroswitch_m", "gogo(", "replaySwitch(gnext); gogo("},
 
 	// Random numbers.
