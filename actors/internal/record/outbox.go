@@ -89,6 +89,10 @@ func AppendOutboxValue(b, key, content []byte) []byte {
 	if !IsParcelKey(key) {
 		return append(b, content...)
 	}
+	if n := len(content); n > 0 && n <= math.MaxUint8 { // a lone message is not worth the search, and becomes one literal
+		const literalTag = 60 << 2 // one byte with the length follows
+		return append(append(binary.AppendUvarint(b, uint64(n)), literalTag, byte(n-1)), content...)
+	}
 	b = slices.Grow(b, s2.MaxEncodedLen(len(content)))
 	return b[:len(b)+len(s2.EncodeSnappy(b[len(b):cap(b)], content))]
 }

@@ -3,6 +3,7 @@ package record_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -86,4 +87,16 @@ func (s *takenRecords) Scan(_ context.Context, shard uint32, _, _ []byte, yield 
 		yield([]byte(key), []byte(value))
 	}
 	return nil
+}
+
+// A short parcel is not compressed, but has the same format.
+func TestParcelsOfAnyLengthAreDecoded(t *testing.T) {
+	t.Parallel()
+	key := record.AppendParcelKey(nil, 1)
+	for n := range 300 {
+		want := strings.Repeat("x", n)
+		if got, err := record.OutboxContent(key, record.AppendOutboxValue(nil, key, []byte(want))); err != nil || string(got) != want {
+			t.Errorf("a parcel of %d bytes was decoded as %q, %v", n, got, err)
+		}
+	}
 }
