@@ -237,6 +237,27 @@ func TestRecalledNodeHasNoRelapse(t *testing.T) {
 	})
 }
 
+// TestRecalledNodeWaitsBeforeItStepsAside lets a second node appear as soon as one with a bad link has had to return. Without
+// a wait, nodes that all have bad links would step aside and return in a tight loop.
+func TestRecalledNodeWaitsBeforeItStepsAside(t *testing.T) {
+	t.Parallel()
+	withTrio(t, func(w *testCluster, a, b, c *node) {
+		b.kill()
+		c.plant(&c.sick, controller.ErrBadLink)
+		w.settle(20*time.Second, a)
+		a.kill()
+		for end := w.clock() + 20*time.Second; c.controller.View().Aside && w.clock() < end; {
+			w.run(50 * time.Millisecond)
+		}
+		a = w.start("a")
+		w.run(3 * time.Second)
+		if c.controller.View().Aside {
+			t.Error("the node has stepped aside again at once")
+		}
+		w.settle(20*time.Second, a)
+	})
+}
+
 // TestSickNodeIsNeeded checks that a sick node serves shards while no other node accepts them.
 func TestSickNodeIsNeeded(t *testing.T) {
 	t.Parallel()
