@@ -40,10 +40,12 @@ func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self c
 		_ = a.Withdraw(ctx, f.session) // if the withdrawal fails, the registration expires by itself
 	}()
 	for again := (retryPause{}); ; {
-		there, err := f.await(ctx)
+		record, err := f.await(ctx)
 		switch {
-		case there:
-			return f.join(ctx)
+		case record != nil:
+			return *record, f.refuse(*record)
+		case errors.Is(err, cluster.ErrRecord):
+			return cluster.Record{}, fmt.Errorf("controller: %w", err)
 		case errors.Is(err, ErrTwoStores):
 			f.session = "" // stay registered until the session expires, so that the conflicting candidate also gets this error
 			return cluster.Record{}, err
@@ -85,40 +87,40 @@ func (f *founding) noteReason(why string) bool {
 	return true
 }
 
-// await waits for the table to change, and reports whether the cluster record exists.
-func (f *founding) await(ctx context.Context) (there bool, err error) {
+// await waits for the table to change, and returns the cluster record if it exists.
+func (f *founding) await(ctx context.Context) (*cluster.Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, standEvery+callTimeout)
 	defer cancel()
 	t, err := f.a.Table(ctx, cluster.Watch{Index: f.index, Wait: standEvery})
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 	if t.Record != nil {
-		err := replaceRecord(ctx, f.a, f.record(f.self), f.log)
-		return err == nil || errors.Is(err, cluster.ErrRecord), err
+		return f.reread(ctx, replaceRecord(ctx, f.a, f.record(f.self), f.log))
 	}
 	f.index = t.Index
 	if f.self.ClusterID == [16]byte{} && len(withData(t.Candidates)) == 0 {
 		if why := f.mayCreate(); why != nil {
-			return false, f.abstain(ctx, why)
+			return nil, f.abstain(ctx, why)
 		}
 	}
 	stands := slices.Contains(t.Candidates, f.self)
 	if f.session, err = f.a.Stand(ctx, f.session, f.self); err != nil {
 		f.session = "" // the session may have been lost; if it still exists, it expires by itself
-		return false, err
+		return nil, err
 	}
 	first, missing := founders(t.Candidates)
 	switch {
 	case missing == "":
-		return f.write(ctx, first)
+		_, err := establish(ctx, f.a, f.record(first...), f.jitter, f.log, func(error) {})
+		return f.reread(ctx, err)
 	case f.self.ClusterID != [16]byte{} && len(withData(t.Candidates)) > 1:
-		return false, fmt.Errorf("%w: %s", ErrTwoStores, missing)
+		return nil, fmt.Errorf("%w: %s", ErrTwoStores, missing)
 	}
 	if stands && f.noteReason(missing) {
 		f.log.InfoContext(ctx, "waiting for more nodes to bootstrap the store", slog.String("reason", missing))
 	}
-	return false, nil
+	return nil, nil
 }
 
 // abstain withdraws the node's candidacy, so that no other node makes it a founder of an empty store.
@@ -134,10 +136,18 @@ func (f *founding) abstain(ctx context.Context, why error) error {
 	return f.a.Withdraw(ctx, session)
 }
 
-// write writes the cluster record, unless another candidate has already done so.
-func (f *founding) write(ctx context.Context, first []cluster.Candidate) (there bool, err error) {
-	_, err = establish(ctx, f.a, f.record(first...), f.jitter, f.log, func(error) {})
-	return err == nil || errors.Is(err, cluster.ErrRecord), err
+// reread returns the cluster record after an attempt to write it, in which another node may have won. The record is nil if
+// the authority has lost it since. Only founders may create one, because any other node would invent a second store.
+func (f *founding) reread(ctx context.Context, writeErr error) (*cluster.Record, error) {
+	if writeErr != nil && !errors.Is(writeErr, cluster.ErrRecord) {
+		return nil, writeErr
+	}
+	f.index = 0
+	t, err := f.a.Table(ctx, cluster.Watch{})
+	if err != nil {
+		return nil, err
+	}
+	return t.Record, writeErr
 }
 
 // record returns the cluster record of a store with the given founders.
@@ -154,12 +164,12 @@ func (f *founding) record(first ...cluster.Candidate) cluster.Record {
 	return want
 }
 
-// join returns the existing cluster record. It also returns an error if this node is incompatible
-// with the record.
-func (f *founding) join(ctx context.Context) (cluster.Record, error) {
-	r, err := establish(ctx, f.a, f.want, f.jitter, f.log, func(error) {})
+// refuse returns an error if this node is incompatible with the cluster record.
+func (f *founding) refuse(r cluster.Record) error {
+	err := r.Fit(f.want)
 	switch id := f.self.ClusterID; {
 	case err != nil:
+		err = fmt.Errorf("controller: %w", err)
 	case r.Store != f.want.Store: // an old record may name no store
 		err = fmt.Errorf("controller: %w: the cluster record names no store, but this node uses %s: configure the store that the cluster uses", cluster.ErrRecord, f.want.Store)
 	case id != [16]byte{} && id != r.ClusterID:
@@ -170,7 +180,7 @@ func (f *founding) join(ctx context.Context) (cluster.Record, error) {
 		err = fmt.Errorf("%w: this cluster's store already exists, but the data directory of %s holds a backup or an earlier copy of it: give that node an empty directory; "+
 			"to go back to that data, stop all nodes and delete the cluster's keys in Consul (see quern help backup)", ErrTwoStores, f.self.Node)
 	}
-	return r, err
+	return err
 }
 
 // founders returns the candidates that bootstrap the store, or the reason why the store cannot be

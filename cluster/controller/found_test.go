@@ -236,3 +236,29 @@ func TestFoundWithAnObjection(t *testing.T) {
 		}
 	})
 }
+
+// The running nodes would refuse the record of a new store, and stop serving.
+func TestNewNodeWritesNoRecordIfConsulLosesIt(t *testing.T) {
+	t.Parallel()
+	for lostAfter := range 8 {
+		found(t, func(w *candidates) {
+			running := w.consul.Connect("c", 0)
+			record, err := running.Establish(w.Context(), cluster.Record{Store: "replicated", Founders: [3]uint64{1, 2, 3}})
+			if err != nil {
+				w.Fatal(err)
+			}
+			w.stand(w.Context(), cluster.Candidate{Node: "n4", ID: 4})
+			pass(time.Duration(lostAfter) * w.consul.Latency / 2)
+			w.consul.Empty()
+			pass(time.Second)
+			record.Index = 0
+			if _, err := running.Establish(w.Context(), record); err != nil {
+				w.Errorf("a running node writes its record again: %v", err)
+			}
+			w.all.Wait()
+			if got := w.found["n4"]; got.ClusterID != record.ClusterID || w.errs["n4"] != nil {
+				w.Errorf("the new node has joined %+v, with the error %v", got, w.errs["n4"])
+			}
+		})
+	}
+}
