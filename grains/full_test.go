@@ -55,7 +55,7 @@ func TestNamedTasksThatOutgrowTheirGrainFailClearly(t *testing.T) {
 					return err
 				})))
 		p.start(key, flow{})
-		bubble.Pass(20 * time.Second)
+		bubble.Pass(time.Minute) // the tasks stall after 10 s, and the next retry follows within 32 s
 		if why := p.messages("Stage", key)[0].Why; !strings.Contains(why, "start them without names") {
 			t.Errorf("the first result waits because of %q", why)
 		}
