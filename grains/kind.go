@@ -203,7 +203,7 @@ type machine struct {
 	states        versions
 	form          stateForm
 	common        sharedState // used by states that have not had a turn yet
-	snapshots     sync.Pool   // holds *plan.Snapshot; see sharedState
+	snapshots     sync.Pool   // holds *snapshot; see sharedState
 	tested        bool        // the kind runs in a test world
 	audits        *audits     // guarded by declaring
 	// description and types are only for OpenAPI.

@@ -3,11 +3,35 @@ package grains
 import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/values/plan"
+	"github.com/quern-io/quern/internal/observe/invariants"
 )
 
 // This file undoes the changes that reads and index functions make to a state. A test world keeps them instead, so that it
 // can fail the test.
+
+// lastRead identifies a read that has left its state unchanged. Its snapshot also serves a read in the very next turn, so a
+// grain that gets many reads is copied only once. Between two turns, a state changes only by getting another meta.
+type lastRead struct {
+	log  *sharedState
+	meta *stateMeta
+	turn uint64
+}
+
+// beginRead is sharedState.remember for a read handler.
+func (s *state) beginRead() error {
+	shared := s.sharedState
+	if shared.snapshot == nil {
+		shared.snapshot = shared.borrowSnapshot()
+	}
+	if shared.snapshot.read != (lastRead{shared, s.meta, shared.turn - 1}) {
+		return shared.remember(s)
+	}
+	if invariants.Enabled && s.differsFrom(shared.snapshot) {
+		invariants.Fail("a state has changed between two reads")
+	}
+	shared.rememberMeta(s)
+	return nil
+}
 
 // endRead undoes the change of a read handler, if prepare has taken a snapshot. The reply may share memory with the
 // state, so it must have been encoded or copied.
@@ -19,6 +43,8 @@ func (s *state) endRead(t *kind.Turn, read *handler) {
 	if s.differsFrom(shared.snapshot) {
 		shared.warn(t.Log(), t.Key(), changingRead, read)
 		s.Undo()
+	} else if shared.release != nil && s.meta != nil && !s.Absent() && !s.HasUnstored() {
+		shared.snapshot.read = lastRead{shared, s.meta, shared.turn}
 	}
 	shared.saved = false // otherwise a refusal would clear the fields that are not stored
 }
@@ -55,7 +81,7 @@ func (s *state) undoAfter(read func()) (undone bool, _ error) {
 }
 
 // differsFrom reports whether a stored field has changed since a snapshot was taken.
-func (s *state) differsFrom(snapshot *plan.Snapshot) bool {
-	growth, err := snapshot.Check(s.value())
+func (s *state) differsFrom(saved *snapshot) bool {
+	growth, err := saved.Check(s.value())
 	return growth != 0 || err != nil
 }

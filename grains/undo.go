@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"unsafe"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -27,9 +28,26 @@ type sharedState struct {
 	// shard only borrows a snapshot for each turn, because a snapshot grows as large as the
 	// largest state that it has held. A few snapshots then serve all shards and stay in the CPU
 	// caches.
-	snapshot    *plan.Snapshot
-	ownSnapshot plan.Snapshot
+	snapshot    *snapshot
+	ownSnapshot snapshot
 	release     func() // gives a borrowed snapshot back; nil if the snapshot is not borrowed
+	// turn numbers the turns. It skips a number if a state may have had a turn elsewhere; see lastRead.
+	turn uint64
+}
+
+// snapshot is a copy of a state.
+type snapshot struct {
+	plan.Snapshot
+
+	read lastRead // zero unless the snapshot equals a state that has just been read
+}
+
+// Save is like plan.Snapshot.Save.
+func (s *snapshot) Save(value unsafe.Pointer) error {
+	if s.read.log != nil {
+		s.read = lastRead{}
+	}
+	return s.Snapshot.Save(value)
 }
 
 func newSharedState(m *machine) *sharedState {
@@ -38,7 +56,7 @@ func newSharedState(m *machine) *sharedState {
 	shared, spare := m.form.newShared()
 	shared.machine = m
 	if m.form.plan.Plain() {
-		shared.ownSnapshot = m.form.plan.Snapshot(spare.value())
+		shared.ownSnapshot.Snapshot = m.form.plan.Snapshot(spare.value())
 		shared.snapshot = &shared.ownSnapshot
 		return shared
 	}
@@ -61,7 +79,9 @@ func (s *state) Begin(log kind.State) {
 	}
 	if s.sharedState != shared {
 		s.sharedState = shared
+		shared.turn++
 	}
+	shared.turn++
 	shared.saved = false
 }
 
@@ -73,18 +93,23 @@ func (shared *sharedState) remember(s *state) error {
 	if err := shared.snapshot.Save(s.value()); err != nil {
 		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", shared.name, err)
 	}
+	shared.rememberMeta(s)
+	return nil
+}
+
+// rememberMeta completes a snapshot that has the state's value.
+func (shared *sharedState) rememberMeta(s *state) {
 	shared.saved, shared.metaAt = true, s.meta
 	if s.meta != nil {
 		shared.metaBefore = *s.meta
 	}
-	return nil
 }
 
-func (m *machine) borrowSnapshot() *plan.Snapshot {
-	if snapshot, ok := m.snapshots.Get().(*plan.Snapshot); ok {
-		return snapshot
+func (m *machine) borrowSnapshot() *snapshot {
+	if used, ok := m.snapshots.Get().(*snapshot); ok {
+		return used
 	}
-	return new(m.form.plan.Snapshot(m.form.newState().value()))
+	return &snapshot{Snapshot: m.form.plan.Snapshot(m.form.newState().value())}
 }
 
 // Copy implements kind.Detacher.
