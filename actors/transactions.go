@@ -409,9 +409,10 @@ func (t kindTable) hashSteps(steps []Step) (kind.Hash, error) {
 	return hash, nil
 }
 
-func (t kindTable) hashStep(st *Step) (kind.Hash, error) {
+func (t kindTable) hashStep(st *Step) (hash kind.Hash, err error) {
 	if hasher := t[st.KindIndex].hasher; hasher != nil && st.Call != nil {
-		return hasher.Hash(st.Command)
+		hash, st.Request, err = hasher.HashForTurn(st.Command)
+		return hash, err
 	}
 	if tokenOf(st) != nil {
 		return record.HashGuarded(string(proto.MessageName(st.Command)), st.Command)

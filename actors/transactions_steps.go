@@ -62,9 +62,9 @@ type stepRun struct {
 	miss *collection.Miss
 }
 
-// introduce gives a Turn the identity of the ith step, and says whether that step only reads.
+// introduce gives a Turn the identity and the decoded request of the ith step, and says whether that step only reads.
 func (k *stepRun) introduce(t *Turn, i int) {
-	t.ReadOnly = k.steps[i].ReadOnly
+	t.ReadOnly, t.Request = k.steps[i].ReadOnly, k.steps[i].Request
 	t.Identity = *k.identity
 	if t.Identity.Home != "" {
 		t.Identity.Step = k.stepIndexes[i]

@@ -49,6 +49,8 @@ type Step struct {
 	Err error
 	// Invalid is set by the runtime. It fails a transaction before any step runs, unless that has a stored result.
 	Invalid error
+	// Request is set by the runtime if it has decoded the call's request for its hash; see Turn.Request.
+	Request Request
 
 	// KindIndex and Grain are reserved for the runtime, which looks up Kind and Key and stores the
 	// results in these two fields. Keeping the results in the Step saves an allocation per
