@@ -216,7 +216,7 @@ ratchet: ## Fail if a call takes 5 % more instructions than in the last release;
 	@$(QUICK) scripts/ratchet.sh '$(value ONLY)'
 
 .PHONY: figures
-figures: redis etcd consul postgres alternatives ## Measure the published figures, and write them into the pages; needs an idle machine (ONLY=PATTERN TESTFLAGS=…)
+figures: redis etcd consul postgres nats alternatives ## Measure the published figures, and write them into the pages; needs an idle machine (ONLY=PATTERN TESTFLAGS=…)
 	@$(QUICK) scripts/figures.sh '$(value ONLY)' $(TESTFLAGS)
 
 ##@ Change

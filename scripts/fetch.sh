@@ -256,7 +256,7 @@ fetch_nats() {
 	echo "nats: $version in .tools/nats-server"
 }
 
-# fetch_alternatives unpacks the npm packages of workerd and Restate, and builds the programs that run on Restate and DBOS.
+# fetch_alternatives unpacks the npm packages of workerd and Restate, and builds the programs that run on the other peers.
 fetch_alternatives() {
 	to=$PWD/.tools/alternatives
 	[[ $(uname -sm) == "Linux x86_64" ]] || unavailable alternatives "only Linux on x86-64 is supported"
@@ -276,7 +276,7 @@ fetch_alternatives() {
 	fetch restate-server @restatedev/restate-server-linux-x64@1.8.1
 	go build -C bench/peers/testdata/restate -o "$to/usr/bin/restatebank" || unavailable alternatives "cannot build the bank for Restate"
 	go build -C bench/peers/testdata/dbos -o "$to/usr/bin/dbossteps" || unavailable alternatives "cannot build the workflow for DBOS"
-	go build -C bench/peers/testdata/savina -o "$to/usr/bin/" ./cmd/... || unavailable alternatives "cannot build the actors for Proto.Actor and Hollywood"
+	go build -C bench/peers/testdata/savina -o "$to/usr/bin/" ./cmd/... || unavailable alternatives "cannot build the actors for Proto.Actor, Hollywood and NATS"
 	echo "alternatives: in .tools/alternatives"
 }
 

@@ -28,4 +28,4 @@ isolate=(unshare --net)
 ((EUID == 0)) || isolate+=(--map-current-user --keep-caps)
 cd bench/peers
 TMPDIR=$scratch "${isolate[@]}" sh -c 'ip link set lo up && exec "$@"' sh \
-	../../bin/test/peers -test.v -test.timeout=30m -test.run="^TestFigures$/(${1:-})" -commit="$commit" "${@:2}"
+	../../bin/test/peers -test.v -test.timeout=2h -test.run="^TestFigures$/(${1:-})" -commit="$commit" "${@:2}"

@@ -33,8 +33,8 @@ func measureAlternatives(t *trial) {
 		t.openBank(workerd.system, "account", workerd.httpBank),
 		t.openBank(restate.system, "account", restate.httpBank),
 	}
-	t.compareBanks("alternatives", "deposits", deposits, banks)
-	t.compareBanks("alternatives", "transfers", transfers, banks)
+	t.compareBanks("deposits", deposits, banks)
+	t.compareBanks("transfers", transfers, banks)
 	t.audit(banks)
 
 	embedded := t.startSteps(figures.OneNode, t.self(workflowRole), t.TempDir())
@@ -52,7 +52,7 @@ func measureAlternatives(t *trial) {
 			return 1, runWorkflow(t.Context(), s.httpBank, chance.Uint64())
 		}))
 	}
-	t.compare(figures.Load{Table: "alternatives", Name: "workflows"}, contenders...)
+	t.compare(figures.Load{Name: "workflows"}, contenders...)
 }
 
 // A webService is a system with its connections.

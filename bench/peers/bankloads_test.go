@@ -57,14 +57,43 @@ func otherThan(account int, chance *rand.Rand, n int) int {
 	return (account + 1 + chance.IntN(n-1)) % n
 }
 
-// measureBank compares each way to call Quern with the same way to call PostgreSQL.
+const (
+	goDeposits   = "deposits, Go client"
+	httpDeposits = "deposits, HTTP"
+	goTransfers  = "transfers, Go client"
+)
+
+func measureDeposits(t *trial) {
+	b := t.openBanks()
+	t.compareBanks(goDeposits, deposits, b.allStores)
+	t.compareBanks("deposits, gRPC", deposits, b.overGRPC)
+	t.compareBanks(httpDeposits, deposits, b.overHTTP)
+	t.compareBanks("deposits to one account, Go client", depositsToOne, b.overGo)
+	t.audit(slices.Concat(b.allStores, b.overGRPC, b.overHTTP))
+}
+
+func measureTransfers(t *trial) {
+	b := t.openBanks()
+	t.compareBanks(goTransfers, transfers, b.allStores)
+	t.compareBanks("transfers, gRPC", transfers, b.overGRPC)
+	t.compareBanks("transfers, HTTP", transfers, b.overHTTP)
+	t.compareBanks("transfers to one account, Go client", transfersToOne, b.overGo)
+	t.compareBanks("transfers from one account, Go client", transfersFromOne, b.overGo)
+	t.audit(slices.Concat(b.allStores, b.overGRPC, b.overHTTP))
+}
+
+// bankSets has PostgreSQL and the deployments of Quern for each way to call them. The set allStores is overGo with a
+// cluster on PostgreSQL.
+type bankSets struct{ overGo, allStores, overGRPC, overHTTP []*auditedBank }
+
+// openBanks pairs each way to call Quern with the same way to call PostgreSQL.
 //
 //   - Go client: all callers share one client of Quern, or one pool of pgx, with one round trip for a write.
 //   - gRPC: grpc-go makes unary calls with protobuf messages, on one connection to each node.
 //   - HTTP: the callers post JSON over HTTP/1.1, on 64 connections that are spread over the nodes.
 //
 // For PostgreSQL, gRPC and HTTP go to a Go service that uses pgx.
-func measureBank(t *trial) {
+func (t *trial) openBanks() bankSets {
 	server := t.startPostgres()
 	pool := t.pool(server)
 	t.execute(pool, bankSchema)
@@ -86,17 +115,7 @@ func measureBank(t *trial) {
 	store := t.startPostgres()
 	d := t.startCluster("Quern, three nodes on PostgreSQL, spread", store.URL(), quern.PlacementSpread)
 	allStores := slices.Concat(overGo, []*auditedBank{t.openBank(d.with(store.cpu), "go", grainBank{d.client})})
-
-	t.compareBanks("deposits", "deposits, Go client", deposits, allStores)
-	t.compareBanks("deposits", "deposits, gRPC", deposits, overGRPC)
-	t.compareBanks("deposits", "deposits, HTTP", deposits, overHTTP)
-	t.compareBanks("deposits", "deposits to one account, Go client", depositsToOne, overGo)
-	t.compareBanks("transfers", "transfers, Go client", transfers, allStores)
-	t.compareBanks("transfers", "transfers, gRPC", transfers, overGRPC)
-	t.compareBanks("transfers", "transfers, HTTP", transfers, overHTTP)
-	t.compareBanks("transfers", "transfers to one account, Go client", transfersToOne, overGo)
-	t.compareBanks("transfers", "transfers from one account, Go client", transfersFromOne, overGo)
-	t.audit(slices.Concat(allStores, overGRPC, overHTTP))
+	return bankSets{overGo, allStores, overGRPC, overHTTP}
 }
 
 const (
@@ -127,7 +146,7 @@ func measureCapacity(t *trial) {
 		for i := range contenders {
 			contenders[i].Nodes = nodes[i]
 		}
-		t.compare(figures.Load{Table: "capacity", Name: name, Callers: many, WarmUp: 2 * crowd}, contenders...)
+		t.compare(figures.Load{Name: name, Callers: many, WarmUp: 2 * crowd}, contenders...)
 	}
 	compare(crowdedDeposits, deposits)
 	compare("transfers, 2,048 callers", transfers)
@@ -135,19 +154,24 @@ func measureCapacity(t *trial) {
 }
 
 // runService serves the bank in PostgreSQL over gRPC and HTTP, with a node's settings of the garbage collector.
+// Without a URL, it serves an emptyBank over each.
 func runService(url, grpcAddr, httpAddr string) error {
 	machine.TuneGC()
-	pool, err := pgxpool.New(context.Background(), url)
-	if err != nil {
-		return err
+	var overGRPC, overHTTP bank = new(emptyBank), new(emptyBank)
+	if url != "" {
+		pool, err := pgxpool.New(context.Background(), url)
+		if err != nil {
+			return err
+		}
+		overGRPC, overHTTP = sqlBank{pool}, sqlBank{pool}
 	}
 	listener, err := net.Listen("tcp", grpcAddr)
 	if err != nil {
 		return err
 	}
 	failures := make(chan error, 2)
-	go func() { failures <- bankServer(sqlBank{pool}).Serve(listener) }()
-	go func() { failures <- http.ListenAndServe(httpAddr, bankHandler(sqlBank{pool})) }()
+	go func() { failures <- bankServer(overGRPC).Serve(listener) }()
+	go func() { failures <- http.ListenAndServe(httpAddr, bankHandler(overHTTP)) }()
 	return <-failures
 }
 
@@ -184,8 +208,8 @@ func (t *trial) openAccounts(s system, of bank, accounts []string, callers int) 
 	return b
 }
 
-func (t *trial) compareBanks(table, name string, choose bankLoad, banks []*auditedBank) {
-	t.compare(figures.Load{Table: table, Name: name}, t.writing(choose, banks)...)
+func (t *trial) compareBanks(name string, choose bankLoad, banks []*auditedBank) {
+	t.compare(figures.Load{Name: name}, t.writing(choose, banks)...)
 }
 
 // writing returns a contender for each bank.

@@ -7,7 +7,9 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/quern-io/quern/bench/peers/figures"
@@ -31,7 +33,7 @@ func (t *trial) startRedis(fsync Fsync) (system, *RedisClient) {
 	t.Cleanup(c.Close)
 	name := "Redis"
 	if fsync == NoFile {
-		name += notDurable
+		name += figures.NotDurable
 	}
 	return system{name, figures.CPUOf(redis.server.PID())}, c
 }
@@ -42,18 +44,46 @@ func measureCounters(t *trial) {
 	node := t.startNode()
 	durable, toDurable := t.startRedis(Always)
 	volatile, toVolatile := t.startRedis(NoFile)
+	var made [3]atomic.Int64 // the increments of each system
 	compare := func(name string, callers, batch int) {
 		incr := func(to *RedisClient) figures.Step {
 			return func(caller int, chance *rand.Rand) (int, error) {
 				return batch, to.Incr(caller, batch, func() string { return keys[chance.IntN(len(keys))] })
 			}
 		}
-		t.compare(figures.Load{Table: "counters", Name: name, Callers: callers, WarmUp: 4 * len(keys)},
-			durable.doing(incr(toDurable)), volatile.doing(incr(toVolatile)), node.doing(adds(t.Context(), node.client, batch, keys)))
+		contenders := []figures.Contender{
+			durable.doing(incr(toDurable)), volatile.doing(incr(toVolatile)), node.doing(adds(t.Context(), node.client, batch, keys)),
+		}
+		for i, c := range contenders {
+			contenders[i].Step = func(caller int, chance *rand.Rand) (int, error) {
+				made[i].Add(int64(batch))
+				return c.Step(caller, chance)
+			}
+		}
+		t.compare(figures.Load{Name: name, Callers: callers, WarmUp: 4 * len(keys)}, contenders...)
 	}
 	compare("increments, one caller", 1, 1)
 	compare("increments", callers, 1)
 	compare("increments, 128 at once", callers, 128)
+
+	var sums [len(made)]int64
+	for _, key := range keys {
+		for i, c := range []*RedisClient{toDurable, toVolatile} {
+			value, err := c.callers[0].do("INCRBY", key, "0")
+			must(t, err)
+			n, err := strconv.ParseInt(value, 10, 64)
+			must(t, err)
+			sums[i] += n
+		}
+		n, err := node.client.Counter(key).Get(t.Context())
+		must(t, err)
+		sums[2] += n
+	}
+	for i, s := range []system{durable, volatile, node.system} {
+		if want := made[i].Load(); sums[i] != want {
+			t.Fatalf("%s: the counters add up to %d, want %d", s.name, sums[i], want)
+		}
+	}
 }
 
 // adds returns a step that increments a batch of random counters.

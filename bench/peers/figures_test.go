@@ -29,6 +29,7 @@ const (
 	warmUp = 1000
 )
 
+// Each part measures the table with its name.
 var parts = []struct {
 	name    string
 	measure func(*trial)
@@ -36,9 +37,13 @@ var parts = []struct {
 	privileged bool
 }{
 	{"ycsb", measureYCSB, true},
-	{"bank", measureBank, false},
+	{"deposits", measureDeposits, false},
+	{"calls", measureCalls, false},
+	{"transfers", measureTransfers, false},
 	{"capacity", measureCapacity, false},
-	{"messages", measureMessages, false},
+	{"messages-chains", measureMessages(chains), false},
+	{"messages-crowds", measureMessages(crowds), false},
+	{"messages-floods", measureMessages(floods), false},
 	{"pages", measurePages, false},
 	{"tpcc", measureTPCC, false},
 	{"alternatives", measureAlternatives, true},
@@ -48,8 +53,8 @@ var parts = []struct {
 }
 
 var headline = figures.Headline{
-	Table: []string{"deposits, Go client", "deposits, HTTP", crowdedDeposits, bigLoad, "transfers, Go client", newestLoad, ycsbE},
-	Chart: []string{"deposits, Go client", "deposits, HTTP", "transfers, Go client"},
+	Table: []string{goDeposits, httpDeposits, crowdedDeposits, bigLoad, swarmLoad, goTransfers, newestLoad, ycsbE},
+	Chart: []string{goDeposits, httpDeposits, goTransfers},
 }
 
 // TestFigures measures the parts that bench/results lacks for the commit, and publishes each as soon as it is
@@ -59,13 +64,16 @@ func TestFigures(t *testing.T) {
 		t.Fatalf("-rehearse=%d is not between 0 and 100", *rehearse)
 	}
 	results, pages, divisor := filepath.Join(root, "bench/results", *commit), root, *rehearse
+	runs := 2
 	if *commit == "" {
 		results, divisor = t.TempDir(), 100
+		runs = 1
 	}
-	meter := figures.Meter{Rounds: 3, Turn: time.Second, Watch: figures.WatchMachine}
+	meter := figures.Meter{Rounds: 6, Turn: time.Second, Watch: figures.WatchMachine}
 	if divisor > 0 {
 		results = filepath.Join(results, "rehearsal")
 		pages = results
+		meter.Rounds = 2
 		meter.Turn /= time.Duration(divisor)
 		meter.Watch = func() func() error { return func() error { return nil } }
 	}
@@ -80,9 +88,20 @@ func TestFigures(t *testing.T) {
 		path := filepath.Join(results, p.name+".json")
 		if _, ok := figures.Saved(path, setup); !ok {
 			t.Run(p.name, func(t *testing.T) {
-				trial := &trial{T: t, meter: meter, divisor: max(divisor, 1), part: figures.Part{Setup: setup}}
-				p.measure(trial)
-				must(t, trial.part.Save(path))
+				part := figures.Part{Name: p.name, Setup: setup}
+				for run := range runs {
+					passed := t.Run(fmt.Sprint("run", run+1), func(t *testing.T) { // its end stops the servers
+						trial := &trial{T: t, meter: meter, divisor: max(divisor, 1)}
+						p.measure(trial)
+						part.Runs = append(part.Runs, trial.results)
+						part.Versions = trial.versions
+					})
+					if !passed {
+						return
+					}
+				}
+				fmt.Fprintln(t.Output(), part.Table())
+				must(t, part.Save(path))
 			})
 		}
 		if part, ok := figures.Saved(path, setup); ok {
@@ -94,23 +113,24 @@ func TestFigures(t *testing.T) {
 	}
 }
 
-// A trial is the test that measures one part. Each failure must be fatal, so that the part is not saved.
+// A trial is the test that makes one run of a part.
 type trial struct {
 	*testing.T
 
-	meter   figures.Meter
-	divisor int // of the sizes of stores and loads; 1 except in a rehearsal
-	part    figures.Part
+	meter    figures.Meter
+	divisor  int // of the sizes of stores and loads; 1 except in a rehearsal
+	results  []figures.Comparison
+	versions []string
 }
 
-// compare measures a load, and adds the result to the part.
+// compare measures a load, and adds it to the results.
 func (t *trial) compare(load figures.Load, contenders ...figures.Contender) {
 	load.Callers = cmp.Or(load.Callers, callers)
 	load.WarmUp = t.scaled(cmp.Or(load.WarmUp, warmUp))
 	c, err := t.meter.Compare(load, contenders...)
 	must(t, err)
-	t.part.Comparisons = append(t.part.Comparisons, c)
-	fmt.Fprintln(t.Output(), figures.Tables([]figures.Comparison{c})[load.Table])
+	t.results = append(t.results, c)
+	t.Logf("%s: %d rounds", load.Name, len(c.Series[0].Turns))
 }
 
 // scaled returns a size, which is smaller in a rehearsal.
@@ -118,7 +138,7 @@ func (t *trial) scaled(size int) int { return max(size/t.divisor, 1) }
 
 // uses records the version of a peer, which is the first number in a text.
 func (t *trial) uses(peer, text string) {
-	t.part.Versions = append(t.part.Versions, peer+" "+regexp.MustCompile(`\d[\d.-]+`).FindString(text))
+	t.versions = append(t.versions, peer+" "+regexp.MustCompile(`\d[\d.-]+`).FindString(text))
 }
 
 // inParallel calls do for each number below n, on several goroutines.

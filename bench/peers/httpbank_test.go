@@ -85,7 +85,11 @@ func (b httpBank) balance(ctx context.Context, account string) (int64, error) {
 }
 
 func (b httpBank) post(ctx context.Context, path, id, body string) ([]byte, error) {
-	headers := "Content-Type: application/json\r\n"
+	return b.postAs(ctx, "application/json", path, id, body)
+}
+
+func (b httpBank) postAs(ctx context.Context, contentType, path, id, body string) ([]byte, error) {
+	headers := "Content-Type: " + contentType + "\r\n"
 	if id != "" {
 		headers += "Idempotency-Key: " + id + "\r\n"
 	}

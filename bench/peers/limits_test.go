@@ -10,7 +10,6 @@ import (
 	"net"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -194,25 +193,18 @@ func measureLimits(t *trial) {
 	} {
 		var contenders []figures.Contender
 		for _, s := range services {
-			var checked atomic.Bool
-			c := s.doing(func(_ int, chance *rand.Rand) (int, error) {
-				checked.Store(true)
+			contenders = append(contenders, s.doing(func(_ int, chance *rand.Rand) (int, error) {
 				admitted, err := s.check(t.Context(), load.window, load.keys(chance))
 				if err == nil && admitted != (load.Limit == plenty) {
 					err = fmt.Errorf("a check has got the answer %v", admitted)
 				}
 				return 1, err
-			})
-			if load.Millis != 0 && load.Millis != hour { // the deletions count too
-				c.CPU = func() time.Duration {
-					if checked.Swap(false) {
-						<-time.After(3 * t.meter.Turn)
-					}
-					return s.cpu()
-				}
-			}
-			contenders = append(contenders, c)
+			}))
 		}
-		t.compare(figures.Load{Table: "limits", Name: load.name, WarmUp: 8 * known}, contenders...)
+		var linger time.Duration
+		if load.Millis != 0 && load.Millis != hour { // the deletions count too
+			linger = 3 * t.meter.Turn
+		}
+		t.compare(figures.Load{Name: load.name, WarmUp: 8 * known, Linger: linger}, contenders...)
 	}
 }

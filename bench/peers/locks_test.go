@@ -39,7 +39,7 @@ func measureLocks(t *trial) {
 	add(t.startConsul())
 	node := t.startNode()
 	add(node.system, NewQuernLocks(node.client, callers))
-	t.compare(figures.Load{Table: "locks", Name: "locks"}, contenders...)
+	t.compare(figures.Load{Name: "locks"}, contenders...)
 }
 
 func (t *trial) startEtcd() (system, Locks) {

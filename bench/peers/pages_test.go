@@ -80,7 +80,7 @@ func measurePages(t *trial) {
 				return 1, s.read.check(t.Context(), int64(choose(chance)))
 			}))
 		}
-		t.compare(figures.Load{Table: "pages", Name: name}, contenders...)
+		t.compare(figures.Load{Name: name}, contenders...)
 	}
 	randomTime := func(chance *rand.Rand) int { return pageRows + chance.IntN(count-pageRows) }
 	compare(newestLoad, 0, func(*rand.Rand) int { return count })

@@ -28,12 +28,24 @@ type referee struct {
 type player struct {
 	Handled int
 	Left    int    // the number of pings that it has yet to send
+	Awaited int    // the number of pongs that it has yet to get; only in big
 	Players int    // only in big
 	Random  uint32 // only in big
 }
 
 // A baton is the token of the ring.
 type baton struct{ At, Players, Left int }
+
+// An item travels through a pipeline. At is the player that gets it.
+type item struct {
+	At, Number, Of int
+	Text           string
+}
+
+// stages is the number of players in a pipeline, including its source.
+const stages = 4
+
+var itemText = strings.Repeat("0123456789", 10)
 
 var (
 	beginGame   = grains.Write[game, none]("Referee", "Begin")
@@ -56,13 +68,16 @@ var (
 	produce   = grains.Write[int, none]("Player", "Produce")
 	increment = grains.Write[none, none]("Player", "Increment")
 	retrieve  = grains.Write[none, none]("Player", "Retrieve")
+
+	feed      = grains.Write[item, none]("Player", "Feed")
+	carryItem = grains.Write[item, none]("Player", "Carry")
 )
 
 const (
 	// gameTimeout ends a game that has lost a message.
 	gameTimeout = time.Minute
-	// incrementsOfTurn is the number of messages that the producer sends in one turn.
-	incrementsOfTurn = 500
+	// messagesOfTurn is the number of messages that a producer or a source sends in one turn.
+	messagesOfTurn = 500
 
 	unfinished failure.Refusal = "UNFINISHED"
 )
@@ -117,6 +132,11 @@ func (r *referee) begin(t *grains.Turn, g game) {
 		}
 	case counting:
 		produce.Send(t, first, g.Size)
+	case pipeline:
+		r.Playing = g.Players / stages
+		for source := 0; source < g.Players; source += stages {
+			feed.Send(t, playerKey(t.Key(), source), item{source + 1, 0, g.Size, itemText})
+		}
 	}
 }
 
@@ -154,7 +174,9 @@ func playerKind() *grains.Kind {
 		onMessage(bigPong, (*player).bigPong),
 		onMessage(produce, (*player).produce),
 		onMessage(increment, (*player).increment),
-		onMessage(retrieve, (*player).retrieve))
+		onMessage(retrieve, (*player).retrieve),
+		onMessage(feed, (*player).feed),
+		onMessage(carryItem, (*player).carry))
 }
 
 func (p *player) stop(t *grains.Turn, _ none) {
@@ -199,11 +221,17 @@ func (p *player) join(t *grains.Turn, g game) {
 	p.Random = uint32(seed)
 	p.Players = g.Players
 	p.Left = g.Size
-	p.pingAnyone(t)
+	p.Awaited = g.Size
+	for range g.Window {
+		p.pingAnyone(t)
+	}
 }
 
 // pingAnyone draws from a linear congruential generator, so that every system sends the same pings.
 func (p *player) pingAnyone(t *grains.Turn) {
+	if p.Left == 0 {
+		return
+	}
 	p.Left--
 	p.Random = p.Random*1664525 + 1013904223
 	bigPing.Send(t, playerKey(gameOf(t), int(p.Random>>16)%p.Players), none{})
@@ -216,16 +244,16 @@ func (p *player) bigPing(t *grains.Turn, _ none) {
 
 func (p *player) bigPong(t *grains.Turn, _ none) {
 	p.Handled++
-	if p.Left == 0 {
+	p.Awaited--
+	if p.Awaited == 0 {
 		playerDone.Send(t, gameOf(t), none{})
-		return
 	}
 	p.pingAnyone(t)
 }
 
 func (p *player) produce(t *grains.Turn, left int) {
 	counter := playerKey(gameOf(t), 1)
-	batch := min(left, incrementsOfTurn)
+	batch := min(left, messagesOfTurn)
 	for range batch {
 		increment.Send(t, counter, none{})
 	}
@@ -239,3 +267,28 @@ func (p *player) produce(t *grains.Turn, left int) {
 func (p *player) increment(*grains.Turn, none) { p.Handled++ }
 
 func (p *player) retrieve(t *grains.Turn, _ none) { playerDone.Send(t, gameOf(t), none{}) }
+
+// feed sends the items from next on.
+func (*player) feed(t *grains.Turn, next item) {
+	to := playerKey(gameOf(t), next.At)
+	for range min(next.Of-next.Number, messagesOfTurn) {
+		carryItem.Send(t, to, next)
+		next.Number++
+	}
+	if next.Number < next.Of {
+		feed.Send(t, t.Key(), next)
+	}
+}
+
+// carry counts an item only if it is intact and in order.
+func (p *player) carry(t *grains.Turn, it item) {
+	if it.Number == p.Handled && it.Text == itemText {
+		p.Handled++
+	}
+	it.At++
+	if it.At%stages != 0 {
+		carryItem.Send(t, playerKey(gameOf(t), it.At), it)
+	} else if it.Number == it.Of-1 {
+		playerDone.Send(t, gameOf(t), none{})
+	}
+}

@@ -58,9 +58,6 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// notDurable ends the name of a system that stores nothing.
-const notDurable = ", not durable"
-
 // A system is the servers of Quern or of a peer.
 type system struct {
 	name string
@@ -161,7 +158,7 @@ func (t *trial) startInMemory() (d deployment) {
 		return err
 	})
 	t.Cleanup(func() { _ = d.client.Close() })
-	d.system = system{figures.OneNode + notDurable, figures.CPUOf(node.PID())}
+	d.system = system{figures.OneNode + figures.NotDurable, figures.CPUOf(node.PID())}
 	return d
 }
 

@@ -38,7 +38,7 @@ func measureTPCC(t *trial) {
 			add(system{d.name + ", without tags", d.cpu}, tpcc.Quern{To: d.client})
 		}
 	}
-	t.compare(figures.Load{Table: "tpcc", Name: tpccLoad, Callers: population.Terminals()}, contenders...)
+	t.compare(figures.Load{Name: tpccLoad, Callers: population.Terminals()}, contenders...)
 	for i, run := range runs {
 		if err := run.Check(t.Context()); err != nil {
 			t.Fatalf("%s: %v", contenders[i].System, err)

@@ -53,7 +53,6 @@ func measureYCSB(t *trial) {
 	ours, theirs := t.limitMemory("node", ycsbMemory), t.limitMemory("postgres", ycsbMemory)
 	postgres, rows := t.loadPostgres(records, theirs)
 	node, states := t.loadNode(records, ours)
-	t.meter.Turn *= 2 // so that flushes and compactions fall into each turn
 
 	ctx := t.Context()
 	type operation func(u users, record int, chance *rand.Rand) error
@@ -87,14 +86,14 @@ func measureYCSB(t *trial) {
 	}
 
 	for _, c := range mix(read, 0, nil) {
-		must(t, t.meter.WarmUp(callers, t.scaled(cacheFillingReads), c))
+		must(t, t.meter.WarmUp(figures.Load{Callers: callers, WarmUp: t.scaled(cacheFillingReads)}, c))
 	}
-	load := func(name string) figures.Load { return figures.Load{Table: "ycsb", Name: name} }
+	load := func(name string) figures.Load { return figures.Load{Name: name} }
 	t.compare(load(ycsbA), mix(read, 0.5, update)...)
 	t.compare(load(ycsbB), mix(read, 0.05, update)...)
 	t.compare(load(ycsbC), mix(read, 0, nil)...)
 	t.compare(load(ycsbF), mix(read, 0.5, readAndUpdate)...)
-	scans := func(name string) figures.Load { return figures.Load{Table: "ycsb", Name: name, WarmUp: 2 * callers} }
+	scans := func(name string) figures.Load { return figures.Load{Name: name, WarmUp: 2 * callers} }
 	t.compare(scans(ycsbE), mix(scan, 0.05, insert)...)
 	t.compare(scans(ycsbTaggedE), mix(scanTag, 0.05, insert)...)
 }

@@ -3,6 +3,7 @@ package figures
 import (
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -11,11 +12,13 @@ import (
 
 // A Load is the work that all systems of a comparison do.
 type Load struct {
-	Table, Name string
-	Callers     int
+	Name    string
+	Callers int
 	// WarmUp is the number of requests that each system gets before the first round. In a fixed time, the slowest
 	// system would get the fewest, and be measured while it is still cold.
 	WarmUp int
+	// Linger is the time after a turn in which the servers still start work for it, such as deleting expired keys.
+	Linger time.Duration
 }
 
 // A Step makes one request for a caller, and returns the number of operations in it. Callers are counted from 0,
@@ -34,31 +37,42 @@ type Contender struct {
 
 // A Meter runs comparisons.
 type Meter struct {
-	Rounds int
+	Rounds int // the minimum
 	Turn   time.Duration
 	// Watch is called before each turn, and the function that it returns afterwards. That function
 	// returns an error if the turn must not count. See [WatchMachine].
 	Watch func() (verdict func() error)
 }
 
-// attempts is how often a turn is tried on a disturbed machine.
-const attempts = 5
+const (
+	// attempts is how often a turn is tried on a disturbed machine.
+	attempts = 5
+	// steadyError is the relative standard error at which a ratio needs no more rounds. Two such ratios
+	// differ by more than a fifth in about one case of a thousand.
+	steadyError = 0.04
+	// No round is added once a load has taken the time of this many turns for each contender.
+	patience = 10
+	// settleTurns limits the wait for background work. A checkpoint on three nodes can take several turns.
+	settleTurns = 5
+)
 
-// Compare warms up each contender, and then gives it a turn in each round. The order is reversed after
-// each round. Compare returns the first error of a step, or the verdict on a turn that was disturbed in every attempt.
+// Compare warms up each contender, and then gives it a turn in each round. The order is reversed after each round.
+// Rounds are added until all ratios are steady, or the load has used up its time. Compare returns the first error
+// of a step, or the verdict on a turn that was disturbed in every attempt.
 func (m Meter) Compare(load Load, contenders ...Contender) (Comparison, error) {
 	result := Comparison{Load: load}
 	var order []int
 	for i, c := range contenders {
-		if err := m.WarmUp(load.Callers, load.WarmUp, c); err != nil {
+		if err := m.WarmUp(load, c); err != nil {
 			return Comparison{}, fmt.Errorf("%s on %s: %w", load.Name, c.System, err)
 		}
 		result.Series = append(result.Series, Series{System: c.System})
 		order = append(order, i)
 	}
-	for range m.Rounds {
+	deadline := time.Now().Add(patience * m.Turn * time.Duration(len(contenders)))
+	for round := 0; round < m.Rounds || (!result.steady() && time.Now().Before(deadline)); round++ {
 		for _, i := range order {
-			turn, err := m.runUndisturbed(load.Callers, contenders[i])
+			turn, err := m.runUndisturbed(load, contenders[i])
 			if err != nil {
 				return Comparison{}, fmt.Errorf("%s on %s: %w", load.Name, contenders[i].System, err)
 			}
@@ -69,11 +83,11 @@ func (m Meter) Compare(load Load, contenders ...Contender) (Comparison, error) {
 	return result, nil
 }
 
-func (m Meter) runUndisturbed(callers int, c Contender) (Turn, error) {
+func (m Meter) runUndisturbed(load Load, c Contender) (Turn, error) {
 	var disturbed error
 	for range attempts {
 		verdict := m.Watch()
-		turn, err := m.Run(callers, c)
+		turn, err := m.run(load, c)
 		if err != nil {
 			return Turn{}, err
 		}
@@ -84,15 +98,18 @@ func (m Meter) runUndisturbed(callers int, c Contender) (Turn, error) {
 	return Turn{}, fmt.Errorf("%d turns in a row were disturbed: %w", attempts, disturbed)
 }
 
-// WarmUp lets the callers make a number of requests between them, rounded up to the same number for each caller.
-func (m Meter) WarmUp(callers, requests int, c Contender) error {
-	_, err := drive(callers, c.Step, func(made int) bool { return made*callers < requests })
-	m.settle(c)
+// WarmUp lets the callers make the load's first requests between them, rounded up to the same number for each caller.
+func (m Meter) WarmUp(load Load, c Contender) error {
+	_, err := drive(load.Callers, c.Step, func(made int) bool { return made*load.Callers < load.WarmUp })
+	m.settle(load, c)
 	return err
 }
 
-// Run runs one turn, in which each caller makes one request after another, and at least one. The first error ends the turn.
-func (m Meter) Run(callers int, c Contender) (Turn, error) {
+// run runs one turn, in which each caller makes one request after another, and at least one. The first error ends the turn.
+//
+// A checkpoint slows the callers if it begins early in a turn, but runs mostly after the turn if it begins late. So that
+// it costs about the same in both cases, the work after the turn extends its time, as if all processors had shared it.
+func (m Meter) run(load Load, c Contender) (Turn, error) {
 	cpuBefore := c.CPU()
 	var nodesBefore []time.Duration
 	for _, node := range c.Nodes {
@@ -102,12 +119,14 @@ func (m Meter) Run(callers int, c Contender) (Turn, error) {
 	var over atomic.Bool
 	timer := time.AfterFunc(m.Turn, func() { over.Store(true) })
 	defer timer.Stop()
-	operations, err := drive(callers, c.Step, func(made int) bool { return made == 0 || !over.Load() })
+	operations, err := drive(load.Callers, c.Step, func(made int) bool { return made == 0 || !over.Load() })
 	if err != nil {
 		return Turn{}, err
 	}
-	turn := Turn{Operations: operations, Elapsed: time.Since(began)}
-	turn.CPU = m.settle(c) - cpuBefore
+	elapsed, cpuAtEnd := time.Since(began), c.CPU()
+	cpuAfter := m.settle(load, c)
+	deferred := (cpuAfter - cpuAtEnd) / time.Duration(runtime.NumCPU())
+	turn := Turn{Operations: operations, Elapsed: elapsed + deferred, CPU: cpuAfter - cpuBefore}
 	for i, node := range c.Nodes {
 		turn.Busiest = max(turn.Busiest, node()-nodesBefore[i])
 	}
@@ -146,14 +165,15 @@ func drive(callers int, step Step, more func(made int) bool) (int64, error) {
 	return operations.Load(), nil
 }
 
-// settle waits for at most the length of a turn until the servers are quiet, and returns their CPU time. So the work
+// settle waits until the servers are quiet, and returns their CPU time. So the work
 // that a system leaves behind, such as a compaction, counts as its own, and does not slow the next system.
-func (m Meter) settle(c Contender) time.Duration {
+func (m Meter) settle(load Load, c Contender) time.Duration {
 	const interval = 6 * clockTick
+	<-time.After(load.Linger)
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	used := c.CPU()
-	for range m.Turn / interval {
+	for range settleTurns * m.Turn / interval {
 		<-ticker.C
 		before := used
 		used = c.CPU()

@@ -3,6 +3,7 @@ package figures
 import (
 	"errors"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -22,12 +23,15 @@ func meterWith(verdicts ...error) Meter {
 	return Meter{Rounds: 3, Turn: time.Second, Watch: func() func() error { return next }}
 }
 
+// longRequest uses up a load's time in three rounds.
+const longRequest = 4 * time.Second
+
 // logging returns a contender that makes one request in a turn, and appends its name to a log. The request has
 // as many operations as the log has entries.
 func logging(name string, log *string) Contender {
 	return Contender{System: name, CPU: CPUOf(), Step: func(int, *rand.Rand) (int, error) {
 		*log += name
-		time.Sleep(2 * time.Second)
+		time.Sleep(longRequest)
 		return len(*log), nil
 	}}
 }
@@ -39,7 +43,7 @@ func TestRoundsAlternateAndRepeatDisturbedTurns(t *testing.T) {
 		if want := "ab" + "aab" + "ba" + "ab"; err != nil || log != want {
 			t.Fatalf("the turns were %s with the error %v, want %s", log, err, want)
 		}
-		want := []Turn{{4, 2 * time.Second, 0, 0}, {7, 2 * time.Second, 0, 0}, {8, 2 * time.Second, 0, 0}}
+		want := []Turn{{4, longRequest, 0, 0}, {7, longRequest, 0, 0}, {8, longRequest, 0, 0}}
 		if got := c.Series[0].Turns; !slices.Equal(got, want) {
 			t.Errorf("the turns %v count, want %v", got, want)
 		}
@@ -72,7 +76,7 @@ func TestTheBusiestNodeIsTheOneThatWorksMostInTheTurn(t *testing.T) {
 			func() time.Duration { return min(time.Since(began), time.Second) },
 			func() time.Duration { return min(time.Since(began), time.Millisecond) },
 		}
-		if got, err := meterWith().Run(1, c); err != nil || got.Busiest != time.Second {
+		if got, err := meterWith().run(Load{Callers: 1}, c); err != nil || got.Busiest != time.Second {
 			t.Errorf("got %v and %v, want 1s on the busiest node", got, err)
 		}
 	})
@@ -96,15 +100,45 @@ func TestAFailedRequestGivesNoFigures(t *testing.T) {
 	}
 }
 
-func TestDeferredWorkCountsAsCPUTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const busyFor = 2500 * time.Millisecond
-		began := time.Now()
-		c := logging("a", new(string))
-		c.CPU = func() time.Duration { return min(time.Since(began), busyFor) }
-		got, err := meterWith().Run(1, c)
-		if want := (Turn{1, 2 * time.Second, busyFor, 0}); err != nil || got != want {
-			t.Errorf("got %v and %v, want %v", got, err, want)
-		}
-	})
+func TestDeferredWorkCountsAsCPUTimeAndLowersTheRate(t *testing.T) {
+	const work = 3 * time.Second
+	for _, linger := range []time.Duration{0, time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			workBegins := time.Now().Add(longRequest + linger)
+			c := logging("a", new(string))
+			c.CPU = func() time.Duration { return min(max(time.Since(workBegins), 0), work) }
+			got, err := meterWith().run(Load{Callers: 1, Linger: linger}, c)
+			if want := (Turn{1, longRequest + work/time.Duration(runtime.NumCPU()), work, 0}); err != nil || got != want {
+				t.Errorf("with a linger of %v, got %v and %v, want %v", linger, got, err, want)
+			}
+		})
+	}
+}
+
+func TestRoundsAreAddedUntilTheRatiosAreSteady(t *testing.T) {
+	// doing returns a contender with one request in a turn. It repeats the given numbers of operations.
+	doing := func(operations []int) Contender {
+		turns := 0
+		return Contender{CPU: CPUOf(), Step: func(int, *rand.Rand) (int, error) {
+			time.Sleep(time.Second + time.Millisecond)
+			turns++
+			return operations[(turns-1)%len(operations)], nil
+		}}
+	}
+	for name, c := range map[string]struct {
+		first, second []int
+		rounds        int
+	}{
+		"both are steady":         {[]int{100}, []int{500}, 3},
+		"both vary together":      {[]int{100, 50}, []int{500, 250}, 3},
+		"one turn is slow":        {[]int{100}, []int{500, 400, 500, 500, 500, 500, 500}, 6},
+		"the first keeps varying": {[]int{100, 10}, []int{500}, patience},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			got, err := meterWith().Compare(Load{Callers: 1}, doing(c.first), doing(c.second))
+			if err != nil || len(got.Series[0].Turns) != c.rounds {
+				t.Errorf("if %s, got %v and %v, want %d rounds", name, got, err, c.rounds)
+			}
+		})
+	}
 }

@@ -18,8 +18,9 @@ const (
 
 // These blocks are derived from the others.
 const (
-	headlineBlock = "headline"
-	lossesBlock   = "losses"
+	headlineBlock  = "headline"
+	lossesBlock    = "losses"
+	agreementBlock = "agreement"
 )
 
 // originPrefix begins the line below a table, which names the commit and the machine.
@@ -28,7 +29,7 @@ const originPrefix = "`make figures` measured "
 var (
 	// block matches a block of a page with its markers, and captures its name and its content.
 	block = regexp.MustCompile(`(?ms)^<!-- figures: ([\w-]+) -->\n(.*?)^<!-- end -->$`)
-	// origin captures the commit and the machine of a block. A block without them has not been measured yet.
+	// origin captures the commit and the machine of a block. A block without them has no measurements.
 	origin = regexp.MustCompile(`(?m)^` + originPrefix + `(.*?)\.(?: Peers: .*)?$`)
 )
 
@@ -46,25 +47,25 @@ func Publish(from, to string, h Headline, parts []Part) error {
 	if err != nil {
 		return err
 	}
-	manual, err := fillTables(string(content), parts)
+	manual := string(content)
+	for _, p := range parts {
+		manual, err = fill(manual, p.Name, p.Table())
+		if err != nil {
+			return err
+		}
+	}
+	all, err := readOutcomes(manual)
 	if err != nil {
 		return err
 	}
-	all, complete, err := readOutcomes(manual)
-	if err != nil {
-		return err
-	}
-	for _, load := range slices.Concat(h.Table, h.Chart) {
-		if complete && len(pick(all, load)) == 0 {
-			return fmt.Errorf("no table has the headline's load %q", load)
+	for name, derived := range map[string]string{lossesBlock: lossTable(all), agreementBlock: agreement(all)} {
+		manual, err = fill(manual, name, derived)
+		if err != nil {
+			return err
 		}
 	}
 
-	files := map[string]string{chartPath: chart(pick(all, h.Chart...))}
-	files[manualPath], err = fill(manual, lossesBlock, lossTable(all))
-	if err != nil {
-		return err
-	}
+	files := map[string]string{manualPath: manual, chartPath: chart(pick(all, h.Chart...))}
 	files[readmePath], err = fill(string(readme), headlineBlock, headlineTable(pick(all, h.Table...)))
 	if err != nil {
 		return err
@@ -81,26 +82,6 @@ func Publish(from, to string, h Headline, parts []Part) error {
 	return nil
 }
 
-// fillTables writes the tables of the parts into the manual, each with its origin.
-func fillTables(manual string, parts []Part) (_ string, err error) {
-	filled := make(map[string]bool)
-	for _, p := range parts {
-		peers := slices.Compact(slices.Sorted(slices.Values(p.Versions)))
-		caption := fmt.Sprintf("\n%scommit %s on %s. Peers: %s.\n", originPrefix, p.Setup.Commit, p.Setup.Machine, strings.Join(peers, ", "))
-		for name, table := range Tables(p.Comparisons) {
-			if filled[name] {
-				return "", fmt.Errorf("two parts measure the table %q", name)
-			}
-			filled[name] = true
-			manual, err = fill(manual, name, table+caption)
-			if err != nil {
-				return "", err
-			}
-		}
-	}
-	return manual, nil
-}
-
 // fill returns a page with a new content in one block.
 func fill(page, name, content string) (string, error) {
 	for _, match := range block.FindAllStringSubmatch(page, -1) {
@@ -111,26 +92,20 @@ func fill(page, name, content string) (string, error) {
 	return "", fmt.Errorf("the page lacks the block %q", name)
 }
 
-// readOutcomes returns the outcomes of all tables in the manual, and reports whether every table has been measured.
-func readOutcomes(manual string) (all []outcome, complete bool, _ error) {
-	complete = true
+// readOutcomes returns the outcomes of all tables in the manual.
+func readOutcomes(manual string) (all []outcome, _ error) {
 	for _, match := range block.FindAllStringSubmatch(manual, -1) {
-		name, content := match[1], match[2]
-		if name == lossesBlock {
-			continue
-		}
-		measured := origin.FindStringSubmatch(content)
+		measured := origin.FindStringSubmatch(match[2])
 		if measured == nil {
-			complete = false
 			continue
 		}
-		outcomes, err := readTable(content, measured[1])
+		outcomes, err := readTable(match[2], measured[1])
 		if err != nil {
-			return nil, false, err
+			return nil, err
 		}
 		all = append(all, outcomes...)
 	}
-	return all, complete, nil
+	return all, nil
 }
 
 // pick returns the outcomes of those loads that have been measured.

@@ -2,6 +2,7 @@ package figures
 
 import (
 	"encoding/xml"
+	"errors"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -11,6 +12,7 @@ import (
 	"time"
 )
 
+// samplePart has two runs, which disagree only about one node.
 func samplePart(commit, table string) Part {
 	series := func(system string, rates ...int64) Series {
 		s := Series{System: system}
@@ -19,10 +21,17 @@ func samplePart(commit, table string) Part {
 		}
 		return s
 	}
-	return Part{Setup{commit, "a machine", 3, time.Second}, []string{"PostgreSQL 15"}, []Comparison{{
-		Load{Table: table, Name: table + " & b"},
-		[]Series{series(Postgres, 1000, 1000, 1000), series(OneNode, 2000, 7000, 3000), series(Spread, 500, 500, 500)},
-	}}}
+	run := func(oneNode, spread Series) []Comparison {
+		all := []Series{series(Postgres, 1000, 1000, 1000), oneNode, spread}
+		if table == "locks" {
+			all = append(all, series(Empty, 9000, 9000, 9000), series("A"+NotDurable, 2000, 2000, 2000), series("B"+NotDurable, 2500, 2500, 2500))
+		}
+		return []Comparison{{Load{Name: table + " & b"}, all}}
+	}
+	return Part{table, Setup{commit, "a machine", 3, time.Second}, []string{"PostgreSQL 15"}, [][]Comparison{
+		run(series(OneNode, 3500, 500, 3500), series(Spread, 525, 525, 525)),
+		run(series(OneNode, 3500, 3500, 3500), series(Spread, 475, 475, 475)),
+	}}
 }
 
 // samplePages returns a directory whose pages have stale blocks.
@@ -36,7 +45,7 @@ func samplePages(t *testing.T) string {
 		return &fstest.MapFile{Data: []byte(text)}
 	}
 	dir := t.TempDir()
-	pages := fstest.MapFS{readmePath: page("headline"), manualPath: page("bank", "locks", "losses")}
+	pages := fstest.MapFS{readmePath: page("headline"), manualPath: page("bank", "locks", "losses", "agreement")}
 	if err := os.CopyFS(dir, pages); err != nil {
 		t.Fatal(err)
 	}
@@ -63,15 +72,20 @@ func publish(t *testing.T, dir string, parts ...Part) map[string]string {
 
 func TestPublish(t *testing.T) {
 	files := publish(t, samplePages(t), samplePart("abc", "bank"), samplePart("abc", "locks"))
-	for want, path := range map[string]string{
-		"measured commit abc on a machine.\n<!-- end -->\n":                                            readmePath,
-		"| bank & b | PostgreSQL: **1,000** (1,000 µs) | **3,000** (250 µs) |  | **500** (2,000 µs) |": readmePath,
-		"| Quern, one node | 3,000 | 250 | 125 | **3.00** (2.00 to 7.00) |":                            manualPath,
-		"-|\n| bank & b | PostgreSQL | three nodes, spread (2.00) |\n| locks & b |":                    manualPath,
-		`width="83.3"`: chartPath,
+	for _, c := range []struct{ path, want string }{
+		{readmePath, "measured commit abc on a machine.\n† marks a figure"},
+		{readmePath, "| bank & b | PostgreSQL: **1,000** (1,000 µs) | **3,000** (333 µs) † |  | **500** (2,000 µs) |"},
+		{readmePath, "| locks & b | B, not durable: **2,500** (400 µs); PostgreSQL: **1,000** (1,000 µs) |"},
+		{manualPath, "| Quern, one node | 3,000 | 333 | 167 | **3.00** | 40% † |"},
+		{manualPath, "| Quern, three nodes, spread | 500 | 2,000 | 1,000 | **0.50** | 11% |"},
+		{manualPath, "Each load had 6 rounds, in 2 runs together."},
+		{manualPath, "(2.00) |\n| locks & b | A, not durable |"}, // the empty handler is not a faster peer
+		{manualPath, "-|\n| bank & b | PostgreSQL | three nodes, spread (2.00) |\n| locks & b |"},
+		{manualPath, "7 come from two runs. The runs agree within 20% on 5 of those. Their median difference is 11%, and the largest is 40%."},
+		{chartPath, `width="83.3"`},
 	} {
-		if got := files[path]; !strings.Contains(got, want) || strings.Contains(got, "stale") {
-			t.Errorf("%s is stale or lacks %q:\n%s", path, want, got)
+		if got := files[c.path]; !strings.Contains(got, c.want) || strings.Contains(got, "stale") {
+			t.Errorf("%s is stale or lacks %q:\n%s", c.path, c.want, got)
 		}
 	}
 	if err := xml.Unmarshal([]byte(files[chartPath]), new(struct{})); err != nil {
@@ -86,10 +100,10 @@ func TestEachTableKeepsItsCommit(t *testing.T) {
 	}
 	files := publish(t, dir, samplePart("def", "locks"))
 	for want, path := range map[string]string{
-		"commit abc on a machine. Peers: PostgreSQL 15.\n<!-- end -->\nprose\n<!-- figures: locks":  manualPath,
-		"commit def on a machine. Peers: PostgreSQL 15.\n<!-- end -->\nprose\n<!-- figures: losses": manualPath,
-		"| bank & b | PostgreSQL | three nodes, spread (2.00) |":                                    manualPath,
-		"commit abc on a machine, and for other rows commit def on a machine.":                      readmePath,
+		"commit abc on a machine. Peers: PostgreSQL 15.":                       manualPath,
+		"commit def on a machine. Peers: PostgreSQL 15.":                       manualPath,
+		"| bank & b | PostgreSQL | three nodes, spread (2.00) |":               manualPath,
+		"commit abc on a machine, and for other rows commit def on a machine.": readmePath,
 	} {
 		if !strings.Contains(files[path], want) {
 			t.Errorf("%s lacks %q:\n%s", path, want, files[path])
@@ -97,19 +111,29 @@ func TestEachTableKeepsItsCommit(t *testing.T) {
 	}
 }
 
+func TestATableOfOneRunClaimsNoAgreement(t *testing.T) {
+	dir := samplePages(t)
+	const table = "| load | system | per second | CPU µs | ratio of rates |\n|---|---|--:|--:|---|\n" +
+		"| locks & b | Redis | 1,000 | 2 |  |\n|  | Quern, one node | 500 | 4 | **0.50** (0.40 to 0.90) |\n\n" + originPrefix + "commit old.\n"
+	manual, err := fill(publish(t, dir)[manualPath], "locks", table)
+	if err := errors.Join(err, os.WriteFile(filepath.Join(dir, manualPath), []byte(manual), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if got, want := publish(t, dir)[manualPath], "No table on this page comes from two runs"; !strings.Contains(got, want) {
+		t.Errorf("the manual lacks %q:\n%s", want, got)
+	}
+	if got, want := publish(t, dir, samplePart("abc", "bank"))[manualPath], "Of the 3 ratios on this page, 2 come from two runs"; !strings.Contains(got, want) {
+		t.Errorf("the manual lacks %q:\n%s", want, got)
+	}
+}
+
 func TestPublishWritesAllOrNothing(t *testing.T) {
-	bank := samplePart("abc", "bank")
-	for want, parts := range map[string][]Part{
-		`two parts measure the table "bank"`: {bank, bank},
-		`lacks the block "queues"`:           {bank, samplePart("abc", "queues")},
-		`the headline's load "typo"`:         {bank, samplePart("abc", "locks")},
-	} {
-		to := t.TempDir()
-		err := Publish(samplePages(t), to, Headline{Table: []string{"typo"}}, parts)
-		written, _ := os.ReadDir(to)
-		if err == nil || !strings.Contains(err.Error(), want) || len(written) > 0 {
-			t.Errorf("got %v and the files %v, want only the error %q", err, written, want)
-		}
+	const want = `lacks the block "queues"`
+	to := t.TempDir()
+	err := Publish(samplePages(t), to, Headline{}, []Part{samplePart("abc", "bank"), samplePart("abc", "queues")})
+	written, _ := os.ReadDir(to)
+	if err == nil || !strings.Contains(err.Error(), want) || len(written) > 0 {
+		t.Errorf("got %v and the files %v, want only the error %q", err, written, want)
 	}
 }
 

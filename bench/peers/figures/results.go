@@ -2,6 +2,7 @@ package figures
 
 import (
 	"encoding/json"
+	"math"
 	"os"
 	"slices"
 	"time"
@@ -13,7 +14,12 @@ const (
 	OneNode  = "Quern, one node"
 	Leader   = "Quern, three nodes, leader"
 	Spread   = "Quern, three nodes, spread"
+	// Empty shows what a protocol costs by itself. It is not a peer.
+	Empty = "an empty handler"
 )
+
+// NotDurable ends the name of a system that stores nothing.
+const NotDurable = ", not durable"
 
 // Setup is what all figures of a part have in common.
 type Setup struct {
@@ -22,11 +28,13 @@ type Setup struct {
 	Turn            time.Duration
 }
 
-// A Part has the results of comparisons that ran on the same servers.
+// A Part has the results of one table.
 type Part struct {
-	Setup       Setup
-	Versions    []string // of the other systems, such as "Redis 7.0.15"
-	Comparisons []Comparison
+	Name     string // of the table's block in the manual
+	Setup    Setup
+	Versions []string // of the other systems, such as "Redis 7.0.15"
+	// Runs has the same comparisons for each run. Each run has started new servers.
+	Runs [][]Comparison
 }
 
 // A Comparison has the results of one load. Ratios are relative to the first series.
@@ -66,38 +74,73 @@ func Saved(path string, setup Setup) (p Part, ok bool) {
 	return p, true
 }
 
+// total adds up the turns. Work that comes in bursts, such as checkpoints, would be missing from a median.
+func (s Series) total() (sum Turn) {
+	for _, t := range s.Turns {
+		sum.Operations += t.Operations
+		sum.Elapsed += t.Elapsed
+		sum.CPU += t.CPU
+		sum.Busiest += t.Busiest
+	}
+	return sum
+}
+
+// rate returns the operations per second.
 func (t Turn) rate() float64 { return float64(t.Operations) / t.Elapsed.Seconds() }
 
-// rate returns the median of the operations per second.
-func (s Series) rate() float64 {
-	var rates []float64
-	for _, t := range s.Turns {
-		rates = append(rates, t.rate())
-	}
-	return median(rates)
+// each returns one operation's share of a time, in microseconds.
+func (t Turn) each(cpu time.Duration) float64 {
+	return float64(cpu.Microseconds()) / float64(t.Operations)
 }
 
-// cost returns the mean CPU time of an operation in microseconds. A median would miss work that comes in bursts.
-func (s Series) cost() float64 { return s.mean(func(t Turn) time.Duration { return t.CPU }) }
-
-// busiest returns the busiest node's share of the cost.
-func (s Series) busiest() float64 { return s.mean(func(t Turn) time.Duration { return t.Busiest }) }
-
-func (s Series) mean(cpu func(Turn) time.Duration) float64 {
-	var microseconds, operations int64
-	for _, t := range s.Turns {
-		microseconds += cpu(t).Microseconds()
-		operations += t.Operations
-	}
-	return float64(microseconds) / float64(operations)
+// ratio returns the rate of a series, relative to that of the first.
+func (c Comparison) ratio(series int) float64 {
+	return c.Series[series].total().rate() / c.Series[0].total().rate()
 }
 
-// ratios returns the rate of each round, relative to that of another series in the same round.
-func (s Series) ratios(to Series) (ratios []float64) {
-	for round, t := range s.Turns {
-		ratios = append(ratios, t.rate()/to.Turns[round].rate())
+// pull returns the fraction by which a round raises the rate of the series, to a first approximation.
+func (s Series) pull(round int) float64 {
+	t, sum := s.Turns[round], s.total()
+	return float64(t.Operations)/float64(sum.Operations) - t.Elapsed.Seconds()/sum.Elapsed.Seconds()
+}
+
+// steady reports whether the standard error of each ratio is at most steadyError. A round that was slow for all
+// systems does not add to that error.
+func (c Comparison) steady() bool {
+	first := c.Series[0]
+	rounds := float64(len(first.Turns))
+	for _, s := range c.Series[1:] {
+		var squares float64
+		for round := range s.Turns {
+			pull := s.pull(round) - first.pull(round)
+			squares += pull * pull
+		}
+		if rounds < 2 || math.Sqrt(squares*rounds/(rounds-1)) > steadyError {
+			return false
+		}
 	}
-	return ratios
+	return true
+}
+
+// pooled returns a comparison with the turns of all runs.
+func (p Part) pooled(comparison int) Comparison {
+	pool := p.Runs[0][comparison]
+	pool.Series = slices.Clone(pool.Series)
+	for _, run := range p.Runs[1:] {
+		for i, s := range run[comparison].Series {
+			pool.Series[i].Turns = slices.Concat(pool.Series[i].Turns, s.Turns)
+		}
+	}
+	return pool
+}
+
+// gap returns the whole percent by which a ratio in one run exceeds that in another.
+func (p Part) gap(comparison, series int) float64 {
+	var ratios []float64
+	for _, run := range p.Runs {
+		ratios = append(ratios, run[comparison].ratio(series))
+	}
+	return math.Round(100 * (slices.Max(ratios)/slices.Min(ratios) - 1))
 }
 
 func median(values []float64) float64 {

@@ -1,6 +1,7 @@
 package figures
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,7 +15,11 @@ var headlineSystems = []string{OneNode, Leader, Spread}
 
 func (s score) ours() bool { return strings.HasPrefix(s.system, ourPrefix) }
 
-func (s score) String() string { return fmt.Sprintf("**%s** (%s µs)", round(s.rate), round(s.cost)) }
+func (s score) peer() bool { return !s.ours() && s.system != Empty }
+
+func (s score) String() string {
+	return fmt.Sprintf("**%s** (%s µs)%s", round(s.rate), round(s.cost), markOf(s.gap))
+}
 
 func (o outcome) of(system string) (score, bool) {
 	for _, s := range o.scores {
@@ -25,13 +30,20 @@ func (o outcome) of(system string) (score, bool) {
 	return score{}, false
 }
 
-func (o outcome) fastestPeer() (fastest score) {
-	for _, s := range o.scores {
-		if !s.ours() && s.rate > fastest.rate {
-			fastest = s
+// fastestPeers names the fastest peer and, if that stores nothing, also the fastest durable one.
+func (o outcome) fastestPeers() string {
+	var named []string
+	for _, s := range slices.SortedFunc(slices.Values(o.scores), func(a, b score) int { return cmp.Compare(b.rate, a.rate) }) {
+		durable := !strings.HasSuffix(s.system, NotDurable)
+		if !s.peer() || (len(named) > 0 && !durable) {
+			continue
+		}
+		named = append(named, s.system+": "+s.String())
+		if durable {
+			break
 		}
 	}
-	return fastest
+	return strings.Join(named, "; ")
 }
 
 // headlineTable returns the README's table, and a sentence that names the origins of its rows.
@@ -40,8 +52,7 @@ func headlineTable(all []outcome) string {
 	text.WriteString("| load | the fastest peer " + row(headlineSystems...) + "|---|" + strings.Repeat("--:|", 1+len(headlineSystems)) + "\n")
 	var origins []string
 	for _, o := range all {
-		peer := o.fastestPeer()
-		cells := []string{o.load, peer.system + ": " + peer.String()}
+		cells := []string{o.load, o.fastestPeers()}
 		for _, system := range headlineSystems {
 			cell := ""
 			if s, ok := o.of(system); ok {
@@ -55,7 +66,32 @@ func headlineTable(all []outcome) string {
 		}
 	}
 	text.WriteString("\n" + originPrefix + strings.Join(origins, ", and for other rows ") + ".\n")
+	if strings.Contains(text.String(), mark) {
+		fmt.Fprintf(&text, "%s marks a figure whose ratio differed by more than %d%% between the runs.\n", mark, widestGap)
+	}
 	return text.String()
+}
+
+// agreement says how well the runs agree in all tables.
+func agreement(all []outcome) string {
+	var gaps []float64
+	var ratios, marked int
+	for _, o := range all {
+		for _, s := range o.scores[1:] {
+			ratios++
+			if s.hasGap {
+				gaps = append(gaps, s.gap)
+			}
+			if s.gap > widestGap {
+				marked++
+			}
+		}
+	}
+	if len(gaps) == 0 {
+		return "No table on this page comes from two runs, so it is not known how well the figures repeat.\n"
+	}
+	const format = "Of the %d ratios on this page, %d come from two runs. The runs agree within %d%% on %d of those. Their median difference is %.0f%%, and the largest is %.0f%%.\n"
+	return fmt.Sprintf(format, ratios, len(gaps), widestGap, len(gaps)-marked, median(gaps), slices.Max(gaps))
 }
 
 // lossTable lists each case in which a peer had a higher rate than a deployment of Quern.
@@ -65,7 +101,7 @@ func lossTable(all []outcome) string {
 		for _, peer := range o.scores {
 			var slower []string
 			for _, s := range o.scores {
-				if s.ours() && !peer.ours() && peer.rate > s.rate {
+				if s.ours() && peer.peer() && peer.rate > s.rate {
 					slower = append(slower, fmt.Sprintf("%s (%s)", strings.TrimPrefix(s.system, ourPrefix), round(peer.rate/s.rate)))
 				}
 			}

@@ -8,47 +8,57 @@ import (
 	"strings"
 )
 
-// Tables returns the manual's tables in Markdown, by name.
-func Tables(all []Comparison) map[string]string {
-	byTable := make(map[string][]Comparison)
-	for _, c := range all {
-		byTable[c.Load.Table] = append(byTable[c.Load.Table], c)
-	}
-	tables := make(map[string]string)
-	for name, comparisons := range byTable {
-		tables[name] = table(comparisons)
-	}
-	return tables
-}
+const (
+	// A row gets the mark if its ratio differs between the runs by more than widestGap percent.
+	widestGap = 20
+	mark      = "†"
+)
 
-// table has a column for the busiest node if any system has that figure. [readTable] reads the first four columns.
-func table(all []Comparison) string {
-	byNode := slices.ContainsFunc(all, func(c Comparison) bool {
-		return slices.ContainsFunc(c.Series, func(s Series) bool { return s.busiest() > 0 })
-	})
-	var text strings.Builder
+// Table returns the part's table in Markdown, and the lines that say how it was measured. It has a column for the
+// busiest node if the first system has that figure. [readTable] reads the first four columns and the last.
+func (p Part) Table() string {
+	columns := []string{"per second", "CPU µs"}
+	byNode := p.Runs[0][0].Series[0].total().Busiest > 0
 	if byNode {
-		text.WriteString(row("load", "system", "per second", "CPU µs", "on the busiest node", "ratio of rates") + "|---|---|--:|--:|--:|---|\n")
-	} else {
-		text.WriteString(row("load", "system", "per second", "CPU µs", "ratio of rates") + "|---|---|--:|--:|---|\n")
+		columns = append(columns, "on the busiest node")
 	}
-	for _, c := range all {
-		first := c.Series[0]
+	columns = append(columns, "ratio of rates", "runs differ by")
+	var text strings.Builder
+	text.WriteString("| load | system " + row(columns...) + "|---|---|" + strings.Repeat("--:|", len(columns)) + "\n")
+	var rounds []int
+	for n := range p.Runs[0] {
+		c := p.pooled(n)
+		rounds = append(rounds, len(c.Series[0].Turns))
 		for i, s := range c.Series {
-			load, ratio := c.Load.Name, ""
+			load, ratio, gap := c.Load.Name, "", ""
 			if i > 0 {
-				ratios := s.ratios(first)
 				load = ""
-				ratio = fmt.Sprintf("**%s** (%s to %s)", round(s.rate()/first.rate()), round(slices.Min(ratios)), round(slices.Max(ratios)))
+				ratio = "**" + round(c.ratio(i)) + "**"
+				gap = fmt.Sprintf("%.0f%%%s", p.gap(n, i), markOf(p.gap(n, i)))
 			}
-			cells := []string{load, s.System, round(s.rate()), round(s.cost())}
+			sum := s.total()
+			cells := []string{load, s.System, round(sum.rate()), round(sum.each(sum.CPU))}
 			if byNode {
-				cells = append(cells, round(s.busiest()))
+				cells = append(cells, round(sum.each(sum.Busiest)))
 			}
-			text.WriteString(row(append(cells, ratio)...))
+			text.WriteString(row(append(cells, ratio, gap)...))
 		}
 	}
+
+	fmt.Fprintf(&text, "\n%scommit %s on %s.", originPrefix, p.Setup.Commit, p.Setup.Machine)
+	if len(p.Versions) > 0 {
+		fmt.Fprintf(&text, " Peers: %s.", strings.Join(slices.Compact(slices.Sorted(slices.Values(p.Versions))), ", "))
+	}
+	span := slices.Compact([]string{strconv.Itoa(slices.Min(rounds)), strconv.Itoa(slices.Max(rounds))})
+	fmt.Fprintf(&text, "\nEach load had %s rounds, in %d runs together.\n", strings.Join(span, " to "), len(p.Runs))
 	return text.String()
+}
+
+func markOf(gap float64) string {
+	if gap > widestGap {
+		return " " + mark
+	}
+	return ""
 }
 
 // An outcome is a comparison as it is published.
@@ -62,11 +72,15 @@ type outcome struct {
 type score struct {
 	system     string
 	rate, cost float64
+	// gap is the percent by which the ratio differs between the runs, if the row has one.
+	gap    float64
+	hasGap bool
 }
 
 // readTable returns the outcomes in a text that has at most one table.
-func readTable(text, origin string) (all []outcome, err error) {
-	_, body, _ := strings.Cut(text, "---|\n")
+func readTable(text, origin string) (all []outcome, _ error) {
+	_, body, _ := strings.Cut(text, "|\n|-")
+	_, body, _ = strings.Cut(body, "\n")
 	for line := range strings.Lines(body) {
 		cells := strings.Split(strings.TrimPrefix(line, "| "), " | ")
 		if len(cells) < 5 {
@@ -79,6 +93,8 @@ func readTable(text, origin string) (all []outcome, err error) {
 		if _, err := fmt.Sscan(strings.ReplaceAll(cells[2]+" "+cells[3], ",", ""), &s.rate, &s.cost); err != nil {
 			return nil, fmt.Errorf("read the row %q: %w", line, err)
 		}
+		_, err := fmt.Sscanf(cells[len(cells)-1], "%f%%", &s.gap)
+		s.hasGap = err == nil
 		last := &all[len(all)-1]
 		last.scores = append(last.scores, s)
 	}

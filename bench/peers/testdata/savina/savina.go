@@ -1,161 +1,270 @@
-// Package savina plays the games of measureMessages on a library of actors. It is a module of its own, so that Quern
-// does not depend on Hollywood. Each library has its own command, because both register the same protobuf names.
+// Package savina plays the games of measureMessages on the peers. It is a module of its own, so that Quern depends
+// neither on Hollywood nor on NATS. Each peer has its own command, because two of them register the same protobuf names.
 package savina
 
 import (
+	"encoding/binary"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"runtime/debug"
+	"strings"
+	"sync"
+	"time"
 )
 
-// A Turn is the context of a library's handler. P is the address of an actor.
-type Turn[P any] interface {
-	Message() any
-	Send(to P, message any)
-}
+// An Actor handles one message at a time.
+type Actor func(*Message)
 
-// A Library starts and stops actors, and sends to them from outside.
-type Library[T Turn[P], P any] struct {
-	Spawn func(receive func(T)) P
-	Send  func(to P, message any)
-	Stop  func(P)
-}
+// A Host starts this process's share of a game's actors. The last actor belongs to the first process. Messages name
+// their recipients by index.
+type Host func(game string, actors []Actor) (send func(to int, m *Message), stop func())
 
 // ballast keeps the collections of a small heap apart, as a node of Quern does.
 var ballast = make([]byte, 8<<20)
 
-// Serve plays a game for each request. The path is the workload, and the body has the number of players and the size.
-// The reply is the number of messages that the players have reported.
-func (l Library[T, P]) Serve(addr string) error {
+// gameTimeout ends a game that has lost a message.
+const gameTimeout = time.Minute
+
+// Serve answers two requests. /seat replaces the actors with those of the game in its body, and must be sent to all
+// processes. /play then goes to the first process, and returns the number of messages that the players have reported.
+func (h Host) Serve(addr string) error {
 	debug.SetGCPercent(400)
 	ballast[0] = 1
-	return http.ListenAndServe(addr, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var players, size int
-		if _, err := fmt.Fscan(r.Body, &players, &size); err != nil {
+	var (
+		mu     sync.Mutex
+		seated *game
+		stop   = func() {}
+	)
+	http.HandleFunc("/seat", func(w http.ResponseWriter, r *http.Request) {
+		g := &game{result: make(chan int, 1)}
+		if err := json.NewDecoder(r.Body).Decode(g); err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		fmt.Fprint(w, l.play(r.URL.Path[1:], players, size))
-	}))
+		mu.Lock()
+		defer mu.Unlock()
+		stop()
+		g.send, stop = h(g.Name, g.actors())
+		seated = g
+	})
+	http.HandleFunc("/play", func(w http.ResponseWriter, _ *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		seated.tellReferee(&Message{kind: begin})
+		select {
+		case handled := <-seated.result:
+			fmt.Fprint(w, handled)
+		case <-time.After(gameTimeout):
+			http.Error(w, "the game has not ended", http.StatusInternalServerError)
+		}
+	})
+	return http.ListenAndServe(addr, nil)
 }
 
-// These are the messages. Those without fields, and pointers, are sent without an allocation.
-type (
-	serve     struct{}
-	ping      struct{}
-	pong      struct{}
-	baton     struct{ left int }
-	join      struct{}
-	bigPing   struct{ from int }
-	bigPong   struct{}
-	produce   struct{}
-	increment struct{}
-	retrieve  struct{}
-	stop      struct{}
+// A Message does not change once it has been sent.
+type Message struct {
+	kind byte
+	n    int
+	text string
+}
+
+// These are the kinds of messages.
+const (
+	begin = iota
+	done
+	stop
+	report // n is the number of handled messages
+	serve
+	ping
+	pong
+	baton // n is the number of hops that are left
+	join
+	bigPing // n is the sender
+	bigPong
+	produce
+	increment
+	retrieve
+	feed
+	item // n is its number
 )
 
-// A game has channels in place of a referee.
-type game[P any] struct {
-	players []P
-	done    chan struct{}
-	reports chan int
+// bare has a message of each kind without fields, which can be sent without an allocation.
+var bare = func() (all [item]*Message) {
+	for kind := range all {
+		all[kind] = &Message{kind: byte(kind)}
+	}
+	return all
+}()
+
+// Append encodes the message.
+func (m *Message) Append(b []byte) []byte {
+	return append(binary.AppendUvarint(append(b, m.kind), uint64(m.n)), m.text...)
 }
 
-func (l Library[T, P]) play(workload string, players, size int) (handled int) {
-	g := &game[P]{players: make([]P, players), done: make(chan struct{}, players), reports: make(chan int, players)}
-	for number := range g.players {
-		p := &player[T, P]{game: g, number: number, left: size, random: uint32(number), ping: &bigPing{number}}
-		g.players[number] = l.Spawn(p.receive)
-	}
-	starters := g.players[:1]
-	if workload == "big" {
-		starters = g.players
-	}
-	start := map[string]any{"pingpong": serve{}, "ring": &baton{size}, "big": join{}, "counting": produce{}}[workload]
-	for _, to := range starters {
-		l.Send(to, start)
-	}
-	for range starters {
-		<-g.done
-	}
-	for _, to := range g.players {
-		l.Send(to, stop{})
-	}
-	for range g.players {
-		handled += <-g.reports
-	}
-	for _, to := range g.players {
-		l.Stop(to)
-	}
-	return handled
+// Decode reverses Append.
+func Decode(b []byte) *Message {
+	n, size := binary.Uvarint(b[1:])
+	return &Message{b[0], int(n), string(b[1+size:])}
 }
 
-type player[T Turn[P], P any] struct {
-	*game[P]
+// These are the same as for Quern's players.
+const stages = 4
+
+var itemText = strings.Repeat("0123456789", 10)
+
+type game struct {
+	Name, Workload        string
+	Players, Size, Window int
+
+	send   func(to int, m *Message)
+	result chan int
+}
+
+func (g *game) tellReferee(m *Message) { g.send(g.Players, m) }
+
+// actors returns the players, and then the referee.
+func (g *game) actors() (all []Actor) {
+	for number := range g.Players {
+		p := &player{game: g, number: number, left: g.Size, awaited: g.Size, random: uint32(number), ping: &Message{kind: bigPing, n: number}}
+		all = append(all, p.receive)
+	}
+	return append(all, (&referee{game: g}).receive)
+}
+
+type referee struct {
+	*game
+
+	playing, reports, handled int
+}
+
+func (r *referee) receive(m *Message) {
+	switch m.kind {
+	case begin:
+		first, distance := r.opening()
+		for number := 0; number < r.Players; number += distance {
+			r.playing++
+			r.send(number, first)
+		}
+	case done:
+		r.playing--
+		if r.playing > 0 {
+			return
+		}
+		for number := range r.Players {
+			r.send(number, bare[stop])
+		}
+	case report:
+		r.reports++
+		r.handled += m.n
+		if r.reports == r.Players {
+			r.result <- r.handled
+		}
+	}
+}
+
+// opening returns the message that starts the game, and the distance between the players that get it.
+func (g *game) opening() (first *Message, distance int) {
+	switch g.Workload {
+	case "pingpong":
+		return bare[serve], g.Players
+	case "ring":
+		return &Message{kind: baton, n: g.Size}, g.Players
+	case "big":
+		return bare[join], 1
+	case "counting":
+		return bare[produce], g.Players
+	default:
+		return bare[feed], stages
+	}
+}
+
+type player struct {
+	*game
 
 	number  int
 	handled int
-	left    int // the number of pings or increments that it has yet to send
+	left    int // the number of pings that it has yet to send
+	awaited int // the number of pongs that it has yet to get in big
 	random  uint32
-	ping    *bigPing
+	ping    *Message
 }
 
-func (p *player[T, P]) receive(t T) {
-	switch m := t.Message().(type) {
+func (p *player) receive(m *Message) {
+	switch m.kind {
 	case serve:
 		p.handled++
 		p.left--
-		t.Send(p.players[1], ping{})
+		p.send(1, bare[ping])
 	case ping:
 		p.handled++
-		t.Send(p.players[0], pong{})
+		p.send(0, bare[pong])
 	case pong:
 		p.handled++
 		if p.left == 0 {
-			p.done <- struct{}{}
+			p.tellReferee(bare[done])
 			return
 		}
-		t.Send(p.players[0], serve{})
+		p.send(0, bare[serve])
 
-	case *baton:
+	case baton:
 		p.handled++
-		if m.left == 1 {
-			p.done <- struct{}{}
+		if m.n == 1 {
+			p.tellReferee(bare[done])
 			return
 		}
-		t.Send(p.players[(p.number+1)%len(p.players)], &baton{m.left - 1})
+		p.send((p.number+1)%p.Players, &Message{kind: baton, n: m.n - 1})
 
 	case join:
-		p.pingAnyone(t)
-	case *bigPing:
+		for range p.Window {
+			p.pingAnyone()
+		}
+	case bigPing:
 		p.handled++
-		t.Send(p.players[m.from], bigPong{})
+		p.send(m.n, bare[bigPong])
 	case bigPong:
 		p.handled++
-		if p.left == 0 {
-			p.done <- struct{}{}
-			return
+		p.awaited--
+		if p.awaited == 0 {
+			p.tellReferee(bare[done])
 		}
-		p.pingAnyone(t)
+		p.pingAnyone()
 
 	case produce:
-		for range p.left {
-			t.Send(p.players[1], increment{})
+		for range p.Size {
+			p.send(1, bare[increment])
 		}
-		t.Send(p.players[1], retrieve{})
+		p.send(1, bare[retrieve])
 	case increment:
 		p.handled++
 	case retrieve:
-		p.done <- struct{}{}
+		p.tellReferee(bare[done])
+
+	case feed:
+		for n := range p.Size {
+			p.send(p.number+1, &Message{item, n, itemText})
+		}
+	case item:
+		if m.n == p.handled && m.text == itemText {
+			p.handled++
+		}
+		if (p.number+1)%stages != 0 {
+			p.send(p.number+1, m)
+		} else if m.n == p.Size-1 {
+			p.tellReferee(bare[done])
+		}
 
 	case stop:
-		p.reports <- p.handled
+		p.tellReferee(&Message{kind: report, n: p.handled})
 	}
 }
 
 // pingAnyone has the generator of Quern's players.
-func (p *player[T, P]) pingAnyone(t T) {
+func (p *player) pingAnyone() {
+	if p.left == 0 {
+		return
+	}
 	p.left--
 	p.random = p.random*1664525 + 1013904223
-	t.Send(p.players[int(p.random>>16)%len(p.players)], p.ping)
+	p.send(int(p.random>>16)%p.Players, p.ping)
 }

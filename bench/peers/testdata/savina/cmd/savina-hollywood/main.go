@@ -15,10 +15,21 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	library := savina.Library[*actor.Context, *actor.PID]{
-		Spawn: func(receive func(*actor.Context)) *actor.PID { return engine.SpawnFunc(receive, "player") },
-		Send:  engine.Send,
-		Stop:  func(pid *actor.PID) { engine.Stop(pid) },
+	host := func(_ string, actors []savina.Actor) (func(int, *savina.Message), func()) {
+		var pids []*actor.PID
+		for _, receive := range actors {
+			pids = append(pids, engine.SpawnFunc(func(c *actor.Context) {
+				if m, ok := c.Message().(*savina.Message); ok {
+					receive(m)
+				}
+			}, "player"))
+		}
+		send := func(to int, m *savina.Message) { engine.Send(pids[to], m) }
+		return send, func() {
+			for _, pid := range pids {
+				engine.Stop(pid)
+			}
+		}
 	}
-	log.Fatal(library.Serve(os.Args[1]))
+	log.Fatal(savina.Host(host).Serve(os.Args[1]))
 }
