@@ -31,10 +31,11 @@ func tooMuch() error { return &Error{What: "far too much data"} }
 // Check validates the parts of the value at p that differ from the snapshot. Check returns an
 // upper bound on the number of bytes by which the encoding has grown; the bound is 0 only if
 // nothing has changed. Check returns an [*Error] if the value cannot be encoded or would not
-// survive a round trip.
+// survive a round trip. It uses none of the snapshot's memory, which only Save frees, so it can be repeated without limit.
 func (s *Snapshot) Check(p unsafe.Pointer) (growth int, err error) {
-	c := checker{plan: s.plan, scratch: s, saved: s}
+	c := checker{plan: s.plan, saved: s}
 	err = c.value(s.plan.root, p, s.root, 0)
+	c.release()
 	return c.growth, err
 }
 
