@@ -197,12 +197,17 @@ func (m *method) writeReply(a *answer, out unsafe.Pointer, as encoding) (err err
 	return err
 }
 
+// replyCoder returns the coder that gives a reply the given encoding, and the address by which that coder knows the reply.
+func (m *method) replyCoder(out unsafe.Pointer, as encoding) (*coder, unsafe.Pointer) {
+	if m.binary != nil && as == asProto {
+		return m.binary, *(*unsafe.Pointer)(out)
+	}
+	return m.reply, out
+}
+
 // appendReply appends the encoding of a handler's reply. It returns nil if it fails.
 func (m *method) appendReply(b []byte, out unsafe.Pointer, as encoding) ([]byte, error) {
-	c := m.reply
-	if m.binary != nil && as == asProto {
-		c, out = m.binary, *(*unsafe.Pointer)(out)
-	}
+	c, out := m.replyCoder(out, as)
 	all, err := c.append(b, out, as)
 	if err != nil {
 		return nil, failure.Wrap(err, failure.HandlerFailed, "cannot encode the reply of %s: %v; the change was undone", m, err)
