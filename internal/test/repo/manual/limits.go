@@ -68,6 +68,8 @@ var limitSections = []struct {
 		{"times that a subscriber leaves and returns while earlier entries wait for it", "internal/kind/fanout", "MaxGaps", count, "`LIMIT`"},
 	}},
 	{"Tasks", []bound{
+		{"[open tasks](background.md#operate-tasks) with a name, at one grain", "actors", "scheduledLimit", count, "`OVERLOADED`, and then `LIMIT`"},
+		{"total size of those tasks", "actors", "scheduledBytes", size, "`OVERLOADED`, and then `LIMIT`"},
 		{"time of an attempt since its last write, unless `grains.Timeout` sets a total", "grains", "DefaultTaskTimeout", duration, "the attempt fails, and the next one has twice the time"},
 		{"that time after repeated timeouts", "grains", "MaxIdleTimeout", duration, "the attempt fails"},
 		{"reply of a task", "grains", "MaxTaskReplyBytes", size, "the task ends with `LIMIT`"},
