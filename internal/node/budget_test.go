@@ -11,7 +11,7 @@ func TestDefaultBudgetLeavesRoomForTheStore(t *testing.T) {
 		{StoreEmbedded, 0, 256},
 		{StoreEmbedded, 32, 2},
 		{StoreEmbedded, 256, 28},
-		{StoreReplicated, 8192, 1648},
+		{StoreReplicated, 8192, 1616},
 		{StoreMemory, 256, 64},
 	} {
 		if got := budgetDefault(row.store, uint64(row.memory<<20)); got != row.want<<20 {

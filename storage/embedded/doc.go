@@ -138,6 +138,7 @@
 //     commits are split into several frames.
 //   - Pebble uses a block cache of CacheBytes, at most 1,000 open files, and memtables of up to
 //     8 MiB each. A checkpoint fills about 2T of memtables; all but two of them displace cached blocks.
+//   - The cache of rows takes a quarter of CacheBytes, but between T and 8T.
 //   - The store does not limit the number of waiting callers; the runtime has only one
 //     committer.
 package embedded

@@ -44,6 +44,12 @@ func DefaultCache() int64 { return cacheFor(machine.FindMemory().Bytes) }
 
 func cacheFor(memory uint64) int64 { return max(4*tailFor(memory), int64(memory/32)) }
 
+// rowBytes returns the size of the cache of rows. A block cache of more than four tails shows that memory is plentiful. The rows then
+// get a quarter as much, but at most eight tails, because each checkpoint drops them.
+func (o *Options) rowBytes() int64 {
+	return min(max(o.CacheBytes/4, o.ReadCacheBytes), 8*o.ReadCacheBytes)
+}
+
 // memTableBytes returns the size of one memtable. Memtables only pass a frozen tail on to the disk,
 // so they are kept small in relation to the cache.
 func (o *Options) memTableBytes() int64 {
@@ -57,6 +63,6 @@ func (o *Options) pebbleBytes() int64 { return o.CacheBytes + restingMemTables*o
 // Footprint returns the most memory that a database with the default sizes keeps in use, in a process
 // that may use the given amount. It omits what the filters borrow; see filters.go.
 func Footprint(memory uint64) int64 {
-	o := Options{TailBytes: tailFor(memory), CacheBytes: cacheFor(memory)}
-	return 4*o.TailBytes + o.pebbleBytes()
+	o := Options{TailBytes: tailFor(memory), CacheBytes: cacheFor(memory), ReadCacheBytes: tailFor(memory)}
+	return 3*o.TailBytes + o.rowBytes() + o.pebbleBytes() // the rows use the memory of the fourth tail
 }

@@ -67,7 +67,7 @@ func (t *rowTable) find(fingerprint uint32) (slot *atomic.Uint64, value uint64) 
 }
 
 func newRowCache(o *Options) *rowCache {
-	return &rowCache{limit: int(max(o.ReadCacheBytes/rowParts, minRowPart))}
+	return &rowCache{limit: int(max(o.rowBytes()/rowParts, minRowPart))}
 }
 
 // get returns the value that Pebble has for a key, if the cache knows it. The caller must not modify the value.

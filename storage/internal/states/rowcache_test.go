@@ -97,6 +97,16 @@ func TestRowCacheTellsRecordsWithOneHashApart(t *testing.T) {
 	}
 }
 
+func TestTheRowCacheGrowsWithPlentifulMemory(t *testing.T) {
+	t.Parallel()
+	for memory, want := range map[uint64]int{256 << 20: 4 << 20, 4 << 30: 32 << 20, 16 << 30: 128 << 20, 1 << 40: 256 << 20} {
+		c := newRowCache(&Options{CacheBytes: cacheFor(memory), ReadCacheBytes: tailFor(memory)})
+		if got := c.limit * rowParts; got != want {
+			t.Errorf("with %d MiB of memory, the cache has %d MiB, want %d", memory>>20, got>>20, want>>20)
+		}
+	}
+}
+
 func TestAFullRowCacheKeepsItsLimitAndFollowsTheLoad(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{0, 30, 400} {
