@@ -341,7 +341,7 @@ func (o *operation) answer(err error) {
 		}
 	}
 	if e == nil && !deferred {
-		s.seal()
+		s.seal(size + replyHeader)
 		start = len(s.out.replies)
 		s.out.replies = grow(s.out.replies, size+replyHeader)
 		var encodeErr error
@@ -372,15 +372,16 @@ func (o *operation) answer(err error) {
 // replyHeader is at least what a frame needs for a single operation, besides its reply.
 const replyHeader = 32
 
-// frameReplies is the size of buffered replies at which a new frame is started, because clients
-// limit the size of the messages that they read.
-const frameReplies = 1 << 20
+// frameReplies is the size of a full frame. Clients limit the size of the messages that they read, and a buffer of this size can
+// be shared; see grow.
+const frameReplies = 256 << 10
 
-// seal finishes the current frame if the frame has grown large. Callers seal just before they
+// seal finishes the current frame if that has no room for a reply of the given size. Callers seal just before they
 // append a reply, so that s.out is never empty while sealed frames are waiting. s.mu must be held.
-func (s *stream) seal() {
-	if len(s.out.replies) >= frameReplies {
+func (s *stream) seal(size int) {
+	if len(s.out.replies) > 0 && len(s.out.replies)+size > frameReplies {
 		s.sealed = append(s.sealed, s.out.take(nil))
+		s.out.replies = grow(s.out.replies, frameReplies) // growing in steps would copy the replies
 	}
 }
 

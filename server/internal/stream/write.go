@@ -18,18 +18,22 @@ func (o *outgoing) len() int {
 	return len(o.origins) + len(o.sessions) + len(o.replies) + len(o.last)
 }
 
-// take appends all sections to b and empties them.
-func (o *outgoing) take(b []byte) []byte {
-	b = grow(b, o.len())
+// take returns all sections as one frame, and empties them. It takes over the spare buffer, which may be nil.
+func (o *outgoing) take(spare []byte) (frame []byte) {
+	if len(o.origins)+len(o.sessions) == 0 { // as in most frames, whose replies then need no copy
+		frame, o.replies = o.replies, spare[:0]
+	} else {
+		frame = grow(spare[:0], o.len())
+	}
 	for _, section := range []*[]byte{&o.origins, &o.sessions, &o.replies, &o.last} {
-		b = append(b, *section...)
+		frame = append(frame, *section...)
 		*section = (*section)[:0]
 		if cap(*section) > keptBuffer {
 			share(*section)
 			*section = nil
 		}
 	}
-	return b
+	return frame
 }
 
 // cork delays replies while the operations of a frame run, so that the replies are sent
@@ -130,7 +134,7 @@ func (s *stream) flush() error {
 	}
 	s.sending = true
 	sealed, sent := s.sealed, s.unsent
-	last := s.out.take(s.buffer[:0])
+	last := s.out.take(s.buffer)
 	s.sealed = nil
 	held := s.takeCounted()
 	s.mu.Unlock()
@@ -144,6 +148,7 @@ func (s *stream) flush() error {
 		if err = s.send(b); err != nil {
 			break
 		}
+		share(b)
 	}
 	if err == nil {
 		err = s.send(last)
