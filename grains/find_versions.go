@@ -212,7 +212,8 @@ func (r *stateReader) decode(g foundState) (unsafe.Pointer, error) {
 	}
 	encoded := g.GetBinaryState()
 	if !sent.message {
-		encoded = []byte(g.GetState())
+		text := g.GetState() // the decoder neither changes nor keeps it, and gives an unmarshaler a copy
+		encoded = unsafe.Slice(unsafe.StringData(text), len(text))
 	}
 	state := sent.empty()
 	_, err := sent.decodeStored(encoded, state)

@@ -143,6 +143,17 @@ func (r *queryRun) Run(ctx context.Context, run *kind.SlowRun) {
 	r.rerun.Run(ctx, run)
 }
 
+// finish implements ended. Unlike that of a rerun, it hands the reply over without a copy. Only watchers share a reply, and they
+// reuse no buffer.
+func (r *queryRun) finish(t *kind.Turn, to proto.Message) (*state, *effects, error) {
+	a := encodedAnswer(to)
+	if r.err != nil || a == nil {
+		return r.rerun.finish(t, to)
+	}
+	a.Reply, a.Encoding = r.answer.GetReply(), r.answer.GetEncoding()
+	return nil, nil, nil
+}
+
 func (h *handler) runQuery(s *state, q *Query, request *command, a *answer) error {
 	in, as, err := h.take(s, request, false)
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/paging"
 	"github.com/quern-io/quern/internal/sys/stack"
@@ -113,7 +114,7 @@ func (n *Node) query(ctx context.Context, op *handles.Operation) error {
 				page, err = queryUpgraded[quernv1.KeyServiceFindResponse](ctx, n.member, op, err)
 			}
 			if op.Passage == nil { // only a stream encodes the page at once
-				paging.Detach(page)
+				paging.Detach(page, ctx.Value(kind.QueryMethodKey{}) != nil)
 			}
 			out.Grains, out.Next = page.GetGrains(), page.GetNext()
 			out.Fingerprints = page.GetFingerprints()

@@ -26,11 +26,16 @@ func AddCursors(page *quernv1.KeyServiceFindResponse, backward bool) {
 	}
 }
 
-// Detach gives the states of a page memory of their own, in place of the store's.
-func Detach(page *quernv1.KeyServiceFindResponse) {
+// Detach gives the states of a page memory of their own, in place of the store's. If the page is used only briefly, its JSON stays
+// where it is, because nobody can modify a string.
+func Detach(page *quernv1.KeyServiceFindResponse, brief bool) {
 	size := 0
 	for _, g := range page.GetGrains() {
 		size += len(g.GetState())
+		g.BinaryState = bytes.Clone(g.GetBinaryState())
+	}
+	if brief {
+		return
 	}
 	var text strings.Builder
 	text.Grow(size)
@@ -38,6 +43,5 @@ func Detach(page *quernv1.KeyServiceFindResponse) {
 		start := text.Len()
 		text.WriteString(g.GetState())
 		g.State = text.String()[start:]
-		g.BinaryState = bytes.Clone(g.GetBinaryState())
 	}
 }

@@ -3,6 +3,7 @@ package data_test
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -96,6 +97,40 @@ func TestACallerCannotChangeTheStoreThroughAPage(t *testing.T) {
 				t.Fatalf("the state is %q", state)
 			}
 			clear(state)
+		}
+	})
+}
+
+// scribbler overwrites the text from which it is decoded.
+type scribbler string
+
+func (s *scribbler) UnmarshalJSON(b []byte) error {
+	defer clear(b)
+	return json.Unmarshal(b, (*string)(s))
+}
+
+func TestAQueryMethodCannotChangeTheStoreThroughAPage(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
+		type note struct{ Text scribbler }
+		put, first := grains.Write[string, struct{}]("Note", "Put"), grains.Read[struct{}, string]("Note", "First")
+		r.Deploy(orders(), grains.New("Note",
+			grains.OnWrite(put, func(n *note, _ *grains.Turn, in string) (struct{}, error) {
+				n.Text = scribbler(in)
+				return struct{}{}, nil
+			}),
+			grains.OnQuery(first, func(_ *note, q *grains.Query, _ struct{}) (string, error) {
+				matches, _, err := grains.ByKey[note]("Note").Page(q, q, grains.Range[string]{}, 1)
+				if err != nil {
+					return "", err
+				}
+				return string(matches[0].State.Text), nil
+			})))
+		r.must(put.Call(t.Context(), r, "a", "precious"))
+		for range 3 { // the second page comes from memory
+			if text, err := first.Call(t.Context(), r, "a", struct{}{}); text != "precious" || err != nil {
+				t.Fatalf("got %q, %v", text, err)
+			}
 		}
 	})
 }
