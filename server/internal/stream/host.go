@@ -117,10 +117,10 @@ func (w *hostWatch) check() {
 		h.watched.Store(false) // before the load, so that a run which the load misses adds the stream again
 		run := h.runs.Load()
 		switch {
+		case run%2 == 0: // a further check would wake an idle process for nothing
+			return true
 		case run != h.seen:
 			h.seen = run
-		case run%2 == 0:
-			return true
 		case h.runs.CompareAndSwap(run, run+1):
 			go s.replaceReader()
 		}

@@ -38,3 +38,17 @@ func TestReaderPausesAfterALongJob(t *testing.T) {
 		})
 	}
 }
+
+func TestAJobThatHasEndedIsCheckedOnlyOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &stream{service: new(Service), now: time.Now()}
+		s.Take(timedJob{})
+		s.runJob(new(reader))
+		time.Sleep(hostCheck)
+		synctest.Wait()
+		if s.host.watched.Load() {
+			t.Error("the stream is still watched after the first check")
+		}
+	})
+}
