@@ -15,7 +15,7 @@ func TestABriefPageSharesOnlyItsJSON(t *testing.T) {
 		g := &quernv1.FoundGrain{State: text, BinaryState: binary}
 		paging.Detach(&quernv1.KeyServiceFindResponse{Grains: []*quernv1.FoundGrain{g}}, brief)
 		clear(binary)
-		shared := unsafe.StringData(g.GetState()) == unsafe.StringData(text) //nolint:gosec // only compares addresses
+		shared := unsafe.StringData(g.GetState()) == unsafe.StringData(text)
 		if shared != brief || g.GetState() != text || string(g.GetBinaryState()) != "\x08\x01" {
 			t.Errorf("brief is %t: the grain is %v, and shares its JSON: %t", brief, g, shared)
 		}

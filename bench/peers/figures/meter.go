@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // A Load is the work that all systems of a comparison do.
@@ -169,7 +171,7 @@ func drive(callers int, step Step, more func(made int) bool) (int64, error) {
 // that a system leaves behind, such as a compaction, counts as its own, and does not slow the next system.
 func (m Meter) settle(load Load, c Contender) time.Duration {
 	const interval = 6 * clockTick
-	<-time.After(load.Linger)
+	wake.After(load.Linger, nil)
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	used := c.CPU()
