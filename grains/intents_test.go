@@ -498,6 +498,7 @@ func TestARunMustNotIgnoreThatItCouldNotRepeatAWrite(t *testing.T) {
 	}
 	inKitchens(t, careless, func(k *kitchen) {
 		k.Deploy(potKind(), k.cookKind(careless))
+		bubble.Pass(time.Second) // a shard that starts reads keys of all kinds
 		k.Store.OnRead(func(r faultstore.Read) error {
 			for _, key := range r.Keys {
 				if strings.Contains(string(key), "Pot") {
