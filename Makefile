@@ -107,7 +107,7 @@ test-system: services ## Run the system tier: failovers, other services and the 
 
 .PHONY: test-race
 test-race: ## Run the engine's first tier with the race detector
-	@$(TEST) -race -run='$(value RUN)' $(if $(filter ./...,$(PKG)),$(ENGINE),$(PKG)) $(TESTFLAGS)
+	@$(TEST) -race -timeout=40m -run='$(value RUN)' $(if $(filter ./...,$(PKG)),$(ENGINE),$(PKG)) $(TESTFLAGS)
 
 .PHONY: test-long
 test-long: $(if $(LIST),,services redis etcd chromium shells nats kubernetes proxies) ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
