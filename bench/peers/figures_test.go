@@ -81,6 +81,7 @@ func TestFigures(t *testing.T) {
 	setup := figures.Setup{Commit: *commit, Machine: figures.Machine(), Rounds: meter.Rounds, Turn: meter.Turn}
 
 	var done []figures.Part
+	var unpublished error // a later part may measure the load that the headline lacks
 	for _, p := range parts {
 		if p.privileged && *commit == "" {
 			continue
@@ -108,9 +109,10 @@ func TestFigures(t *testing.T) {
 			done = append(done, part)
 		}
 		if *commit != "" {
-			must(t, figures.Publish(root, pages, headline, done))
+			unpublished = figures.Publish(root, pages, headline, done)
 		}
 	}
+	must(t, unpublished)
 }
 
 // A trial is the test that makes one run of a part.

@@ -1,6 +1,7 @@
 package figures
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -37,7 +38,8 @@ var (
 type Headline struct{ Table, Chart []string }
 
 // Publish reads the pages in the directory from, replaces the tables that the parts have measured, and writes the pages
-// and the chart to the directory to. The other tables stay as they are. It writes nothing if a table has no block.
+// and the chart to the directory to. The other tables stay as they are. It writes nothing if a table has no block,
+// or if no table has a load of the headline.
 func Publish(from, to string, h Headline, parts []Part) error {
 	readme, err := os.ReadFile(filepath.Join(from, readmePath))
 	if err != nil {
@@ -65,8 +67,13 @@ func Publish(from, to string, h Headline, parts []Part) error {
 		}
 	}
 
-	files := map[string]string{manualPath: manual, chartPath: chart(pick(all, h.Chart...))}
-	files[readmePath], err = fill(string(readme), headlineBlock, headlineTable(pick(all, h.Table...)))
+	listed, errListed := pick(all, h.Table)
+	drawn, errDrawn := pick(all, h.Chart)
+	if err := cmp.Or(errListed, errDrawn); err != nil {
+		return err
+	}
+	files := map[string]string{manualPath: manual, chartPath: chart(drawn)}
+	files[readmePath], err = fill(string(readme), headlineBlock, headlineTable(listed))
 	if err != nil {
 		return err
 	}
@@ -108,12 +115,14 @@ func readOutcomes(manual string) (all []outcome, _ error) {
 	return all, nil
 }
 
-// pick returns the outcomes of those loads that have been measured.
-func pick(all []outcome, loads ...string) (picked []outcome) {
+// pick returns the outcomes of the loads.
+func pick(all []outcome, loads []string) (picked []outcome, _ error) {
 	for _, load := range loads {
-		if i := slices.IndexFunc(all, func(o outcome) bool { return o.load == load }); i >= 0 {
-			picked = append(picked, all[i])
+		i := slices.IndexFunc(all, func(o outcome) bool { return o.load == load })
+		if i < 0 {
+			return nil, fmt.Errorf("no table has the load %q", load)
 		}
+		picked = append(picked, all[i])
 	}
-	return picked
+	return picked, nil
 }

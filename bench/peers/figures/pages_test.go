@@ -2,7 +2,6 @@ package figures
 
 import (
 	"encoding/xml"
-	"errors"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -81,7 +80,7 @@ func TestPublish(t *testing.T) {
 		{manualPath, "Each load had 6 rounds, in 2 runs together."},
 		{manualPath, "(2.00) |\n| locks & b | A, not durable |"}, // the empty handler is not a faster peer
 		{manualPath, "-|\n| bank & b | PostgreSQL | three nodes, spread (2.00) |\n| locks & b |"},
-		{manualPath, "7 come from two runs. The runs agree within 20% on 5 of those. Their median difference is 11%, and the largest is 40%."},
+		{manualPath, "The runs agree within 20% on 5 of the 7 ratios on this page. Their median difference is 11%, and the largest is 40%."},
 		{chartPath, `width="83.3"`},
 	} {
 		if got := files[c.path]; !strings.Contains(got, c.want) || strings.Contains(got, "stale") {
@@ -95,9 +94,7 @@ func TestPublish(t *testing.T) {
 
 func TestEachTableKeepsItsCommit(t *testing.T) {
 	dir := samplePages(t)
-	if readme := publish(t, dir, samplePart("abc", "bank"))[readmePath]; strings.Contains(readme, "locks") {
-		t.Errorf("the README has a load that was not measured:\n%s", readme)
-	}
+	publish(t, dir, samplePart("abc", "bank"), samplePart("abc", "locks"))
 	files := publish(t, dir, samplePart("def", "locks"))
 	for want, path := range map[string]string{
 		"commit abc on a machine. Peers: PostgreSQL 15.":                       manualPath,
@@ -111,29 +108,21 @@ func TestEachTableKeepsItsCommit(t *testing.T) {
 	}
 }
 
-func TestATableOfOneRunClaimsNoAgreement(t *testing.T) {
-	dir := samplePages(t)
-	const table = "| load | system | per second | CPU µs | ratio of rates |\n|---|---|--:|--:|---|\n" +
-		"| locks & b | Redis | 1,000 | 2 |  |\n|  | Quern, one node | 500 | 4 | **0.50** (0.40 to 0.90) |\n\n" + originPrefix + "commit old.\n"
-	manual, err := fill(publish(t, dir)[manualPath], "locks", table)
-	if err := errors.Join(err, os.WriteFile(filepath.Join(dir, manualPath), []byte(manual), 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	if got, want := publish(t, dir)[manualPath], "No table on this page comes from two runs"; !strings.Contains(got, want) {
-		t.Errorf("the manual lacks %q:\n%s", want, got)
-	}
-	if got, want := publish(t, dir, samplePart("abc", "bank"))[manualPath], "Of the 3 ratios on this page, 2 come from two runs"; !strings.Contains(got, want) {
-		t.Errorf("the manual lacks %q:\n%s", want, got)
-	}
-}
-
 func TestPublishWritesAllOrNothing(t *testing.T) {
-	const want = `lacks the block "queues"`
-	to := t.TempDir()
-	err := Publish(samplePages(t), to, Headline{}, []Part{samplePart("abc", "bank"), samplePart("abc", "queues")})
-	written, _ := os.ReadDir(to)
-	if err == nil || !strings.Contains(err.Error(), want) || len(written) > 0 {
-		t.Errorf("got %v and the files %v, want only the error %q", err, written, want)
+	for want, c := range map[string]struct {
+		headline Headline
+		table    string
+	}{
+		`lacks the block "queues"`:      {Headline{}, "queues"},
+		`no table has the load "rents"`: {Headline{Table: []string{"rents"}}, "locks"},
+		`no table has the load "rates"`: {Headline{Chart: []string{"rates"}}, "locks"},
+	} {
+		to := t.TempDir()
+		err := Publish(samplePages(t), to, c.headline, []Part{samplePart("abc", "bank"), samplePart("abc", c.table)})
+		written, _ := os.ReadDir(to)
+		if err == nil || !strings.Contains(err.Error(), want) || len(written) > 0 {
+			t.Errorf("got %v and the files %v, want only the error %q", err, written, want)
+		}
 	}
 }
 

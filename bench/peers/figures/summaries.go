@@ -75,23 +75,17 @@ func headlineTable(all []outcome) string {
 // agreement says how well the runs agree in all tables.
 func agreement(all []outcome) string {
 	var gaps []float64
-	var ratios, marked int
+	var marked int
 	for _, o := range all {
 		for _, s := range o.scores[1:] {
-			ratios++
-			if s.hasGap {
-				gaps = append(gaps, s.gap)
-			}
+			gaps = append(gaps, s.gap)
 			if s.gap > widestGap {
 				marked++
 			}
 		}
 	}
-	if len(gaps) == 0 {
-		return "No table on this page comes from two runs, so it is not known how well the figures repeat.\n"
-	}
-	const format = "Of the %d ratios on this page, %d come from two runs. The runs agree within %d%% on %d of those. Their median difference is %.0f%%, and the largest is %.0f%%.\n"
-	return fmt.Sprintf(format, ratios, len(gaps), widestGap, len(gaps)-marked, median(gaps), slices.Max(gaps))
+	const format = "The runs agree within %d%% on %d of the %d ratios on this page. Their median difference is %.0f%%, and the largest is %.0f%%.\n"
+	return fmt.Sprintf(format, widestGap, len(gaps)-marked, len(gaps), median(gaps), slices.Max(gaps))
 }
 
 // lossTable lists each case in which a peer had a higher rate than a deployment of Quern.

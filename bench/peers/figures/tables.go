@@ -72,9 +72,8 @@ type outcome struct {
 type score struct {
 	system     string
 	rate, cost float64
-	// gap is the percent by which the ratio differs between the runs, if the row has one.
-	gap    float64
-	hasGap bool
+	// gap is the percent by which the ratio differs between the runs, or zero for the first system.
+	gap float64
 }
 
 // readTable returns the outcomes in a text that has at most one table.
@@ -90,12 +89,14 @@ func readTable(text, origin string) (all []outcome, _ error) {
 			all = append(all, outcome{load: cells[0], origin: origin})
 		}
 		s := score{system: cells[1]}
-		if _, err := fmt.Sscan(strings.ReplaceAll(cells[2]+" "+cells[3], ",", ""), &s.rate, &s.cost); err != nil {
+		last := &all[len(all)-1]
+		_, err := fmt.Sscan(strings.ReplaceAll(cells[2]+" "+cells[3], ",", ""), &s.rate, &s.cost)
+		if err == nil && len(last.scores) > 0 {
+			_, err = fmt.Sscanf(cells[len(cells)-1], "%f%%", &s.gap)
+		}
+		if err != nil {
 			return nil, fmt.Errorf("read the row %q: %w", line, err)
 		}
-		_, err := fmt.Sscanf(cells[len(cells)-1], "%f%%", &s.gap)
-		s.hasGap = err == nil
-		last := &all[len(all)-1]
 		last.scores = append(last.scores, s)
 	}
 	return all, nil
