@@ -31,7 +31,7 @@ func (d distant) Invoke(ctx context.Context, op *handles.Operation) error {
 	return codec.Unmarshal(encoded, op.Reply)
 }
 
-// A reply from another node is decoded at once, and encoded again for an invoker that looks at it, as that of a rule does.
+// A reply from another node is decoded at once, and encoded again for an invoker that looks at it, as a rule's invoker does.
 func TestInspectedReplyKeepsItsEncoding(t *testing.T) {
 	t.Parallel()
 	role := grains.Read[string, *wrapperspb.StringValue]("Team", "Role")

@@ -143,7 +143,7 @@ func (r *queryRun) Run(ctx context.Context, run *kind.SlowRun) {
 	r.rerun.Run(ctx, run)
 }
 
-// finish implements ended. Unlike that of a rerun, it hands the reply over without a copy. Only watchers share a reply, and they
+// finish implements ended. Unlike rerun.finish, it hands the reply over without a copy. Only watchers share a reply, and they
 // reuse no buffer.
 func (r *queryRun) finish(t *kind.Turn, to proto.Message) (*state, *effects, error) {
 	a := encodedAnswer(to)

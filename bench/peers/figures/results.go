@@ -93,7 +93,7 @@ func (t Turn) each(cpu time.Duration) float64 {
 	return float64(cpu.Microseconds()) / float64(t.Operations)
 }
 
-// ratio returns the rate of a series, relative to that of the first.
+// ratio returns the rate of a series, relative to the first series.
 func (c Comparison) ratio(series int) float64 {
 	return c.Series[series].total().rate() / c.Series[0].total().rate()
 }

@@ -33,7 +33,7 @@ type Options struct {
 	// TailBytes is the size at which the store freezes a tail, or zero. If TailBytes is below
 	// ChunkSize, tails and Pebble's memtables allocate less memory at a time.
 	TailBytes int64
-	// ReadCacheBytes is the size of the cache of keys, and the least size of the cache of rows. It should not exceed that of a full tail:
+	// ReadCacheBytes is the size of the cache of keys, and the least size of the cache of rows. It should not exceed the size of a full tail:
 	// a checkpoint drops both caches, and their memory is the memory that the tails need during the checkpoint.
 	ReadCacheBytes int64
 	// Orders has prefixes whose keys the database must also list in a global index. None may begin with another, or with the

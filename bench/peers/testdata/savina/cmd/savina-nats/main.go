@@ -1,5 +1,5 @@
 // Command savina-nats plays the games through a stream of NATS JetStream. Its arguments are the address to listen on,
-// and that of the server.
+// and the server's address.
 //
 // Every message is on disk before it is handled, and is acknowledged only after the messages that its handler has sent.
 // A server with "sync_interval: always" syncs once for each plain message, but only about ten times for an atomic batch. So all
