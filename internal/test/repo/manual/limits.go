@@ -28,6 +28,7 @@ var limitSections = []struct {
 		{"refusal, including its text and details", "grains", "maxRefusalBytes", size, "`HANDLER_FAILED`"},
 		{"time of an ordinary handler", "actors/internal/isolation/hangs", "AbandonAfter", duration, "[it is abandoned](grains.md#handlers-that-hang)"},
 		{"time of a slow handler", "internal/kind", "SlowLimit", duration, "its context ends"},
+		{"calls that wait for one grain's slow handler or hold", "actors", "slowQueue", count, "`OVERLOADED`"},
 		{"idempotency key", "actors/internal/record", "MaxIdempotencyKeyBytes", size, "`INVALID_FIELD`"},
 		{"time for which an idempotency key is remembered (`--idempotency-retention`)", "actors", "defaultRetention", duration, "a retry is applied again"},
 		{"metadata of a call", "internal/wire/callinfo", "MaxMetaBytes", size, "`LIMIT`"},
@@ -58,8 +59,8 @@ var limitSections = []struct {
 	}},
 	{"Messages and subscriptions", []bound{
 		{"total size of the messages that one turn sends", "grains", "MaxSentBytes", size, "`HANDLER_FAILED`"},
-		{"waiting messages that one grain has sent", "actors", "mailLimit", count, "`OVERLOADED`"},
-		{"total size of a grain's waiting messages", "actors", "mailBytes", size, "`OVERLOADED`"},
+		{"waiting messages that one grain has sent", "actors", "mailLimit", count, "a call gets `OVERLOADED`; the turn of a message has [other limits](messages.md#backpressure)"},
+		{"total size of a grain's waiting messages", "actors", "mailBytes", size, "a call gets `OVERLOADED`; the turn of a message has [other limits](messages.md#backpressure)"},
 		{"[reminders and other scheduled messages](messages.md#many-reminders) of one grain", "actors", "scheduledLimit", count, "`OVERLOADED`"},
 		{"total size of a grain's scheduled messages", "actors", "scheduledBytes", size, "`OVERLOADED`"},
 		{"name of a message", "grains", "MaxMessageName", size, "`HANDLER_FAILED`"},
