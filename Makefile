@@ -105,9 +105,10 @@ test-system: services ## Run the system tier: failovers, other services and the 
 	  $(TEST) -tags=system $(INVARIANTS) $$selection $(if $(RUN),-run='$(value RUN)') $(TESTFLAGS)
 	@$(if $(filter ./...,$(PKG)),$(subst test.sh,test.sh -C examples/limiter,$(TEST)) -tags=system $(INVARIANTS) -run='$(value RUN)' .)
 
+# The race detector multiplies the memory of the heap, so these tests collect their garbage early.
 .PHONY: test-race
 test-race: ## Run the engine's first tier with the race detector
-	@$(TEST) -race -timeout=40m -run='$(value RUN)' $(if $(filter ./...,$(PKG)),$(ENGINE),$(PKG)) $(TESTFLAGS)
+	@$(TEST) -race -exec='env GOGC=50' -timeout=40m -run='$(value RUN)' $(if $(filter ./...,$(PKG)),$(ENGINE),$(PKG)) $(TESTFLAGS)
 
 .PHONY: test-long
 test-long: $(if $(LIST),,services redis etcd chromium shells nats kubernetes proxies) ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
