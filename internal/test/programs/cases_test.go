@@ -117,6 +117,13 @@ func TestCases(t *testing.T) {
 				spec.Action{Op: spec.Subscribe, To: "b"}, spec.Action{Op: spec.Append, Value: spec.Poison},
 				spec.Action{Op: spec.Unsubscribe, To: "b"}, spec.Action{Op: spec.Subscribe, To: "b"}),
 		},
+		"a later attempt is not shown its own write": {
+			sendTo("a", spec.Write, spec.Action{Op: spec.Start, Script: scriptOf(
+				invokes(callOf(stepOn("b", spec.Read, spec.Action{Op: spec.Look}))),
+				invokes(callOf(stepOn("b", spec.Write, adds))),
+				spec.Action{Op: spec.Fail, N: 1})}),
+			{verb: wait, hours: 1},
+		},
 		"an attempt that panics after a refusal reports the replay": {
 			sendTo("a", spec.Write, starts(
 				invokes(callOf(stepOn("b", spec.Write, spec.Action{Op: spec.Refuse}))),

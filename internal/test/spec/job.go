@@ -130,7 +130,12 @@ func (w *world) callFrom(j job) job {
 		}
 	}
 
-	reply := w.invoke(in)
+	var reply Reply
+	if j.readsBeforeWrite() {
+		reply = w.readOrRecall(fmt.Sprint(j.work(), ".", j.next), in)
+	} else {
+		reply = w.invoke(in)
+	}
 	// If a fault loses the reply, the job repeats the call.
 	if w.faulty && w.either() {
 		return j
@@ -139,6 +144,33 @@ func (w *world) callFrom(j job) job {
 	j.replays = j.replays || (reply == Refused && a.isReplayed())
 	j.next++
 	return j
+}
+
+// readsBeforeWrite reports whether a job's next call only reads, and a later one writes to one of its grains.
+func (j job) readsBeforeWrite() bool {
+	read := j.nextCall()
+	writesThere := func(s Step) bool {
+		return s.Method != Read && slices.ContainsFunc(read.Steps, func(r Step) bool { return r.To == s.To })
+	}
+	return !read.Writes() && slices.ContainsFunc(j.script.Actions[j.next+1:], func(a Action) bool {
+		return a.isReplayed() && slices.ContainsFunc(a.Call.Steps, writesThere)
+	})
+}
+
+// readOrRecall performs a read that the job's own write may have changed. It may get the reply of an earlier run
+// instead. The programs of sums.go check that it does whenever the result depends on that.
+func (w *world) readOrRecall(name string, in invocation) Reply {
+	earlier := w.observed[name]
+	for _, reply := range earlier {
+		if w.either() {
+			return reply
+		}
+	}
+	reply := w.invoke(in)
+	if !slices.Contains(earlier, reply) {
+		w.observed[name] = append(slices.Clone(earlier), reply)
+	}
+	return reply
 }
 
 // work returns the ID that a job's writes derive their keys from. The tasks for one piece of work share it, also

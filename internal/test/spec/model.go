@@ -218,7 +218,7 @@ var seed = maphash.MakeSeed()
 func (w *world) digest() uint64 {
 	var h maphash.Hash
 	h.SetSeed(seed)
-	fmt.Fprint(&h, w.requests, w.replies, w.jobs)
+	fmt.Fprint(&h, w.requests, w.replies, w.jobs, w.observed)
 	sum := h.Sum64()
 	for key, g := range w.grains {
 		if g.digest == 0 {

@@ -29,6 +29,8 @@ type world struct {
 	replies  map[int]Reply
 	// jobs are the slow handlers and the attempts of tasks that are running, by their IDs.
 	jobs map[string]job
+	// observed has the replies that the runs of jobs have got to each read that precedes a write to the same grain.
+	observed map[string][]Reply
 
 	// either makes a choice that the manual leaves to Quern.
 	either func() bool
@@ -174,6 +176,7 @@ func (w *world) clone() *world {
 	c.requests = cloneMap(w.requests)
 	c.replies = cloneMap(w.replies)
 	c.jobs = cloneMap(w.jobs)
+	c.observed = cloneMap(w.observed)
 	return &c
 }
 
