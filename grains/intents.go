@@ -277,9 +277,10 @@ func (in *intents) noteCall() error {
 func (in *intents) intend(ctx context.Context, writes []kind.Write, request requestHash) error {
 	in.mu.Lock()
 	// Another request must not even be tried. If the earlier one had never arrived, it would be applied, and the logged
-	// observations would no longer lead to it.
+	// observations would no longer lead to it. Nor need they lead to a write that has had no effect, because runs may omit it.
 	isNew := slices.ContainsFunc(writes, func(w kind.Write) bool {
-		return in.writes[w] == 0 || (in.writes[w] != writeRefused && in.requests[w] != request)
+		state := in.writes[w]
+		return state == 0 || state == writeUnapplied || (state != writeRefused && in.requests[w] != request)
 	})
 	if in.discarded || (isNew && in.replayWouldHelp()) {
 		defer in.mu.Unlock()

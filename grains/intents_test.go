@@ -340,6 +340,36 @@ func TestAWriteInDoubtKeepsItsRequest(t *testing.T) {
 	})
 }
 
+// The second run omits a write that has failed in the first. If the third made it, no stored replies would lead to all writes.
+func TestAWriteThatHadNoEffectCountsAsNew(t *testing.T) {
+	t.Parallel()
+	inKitchens(t, func(c cook, pass int64) (int64, error) {
+		ctx, cancel := context.WithCancel(c)
+		defer cancel()
+		if pass == 1 {
+			cancel()
+		}
+		if n, _ := coinsOfA(c); n > 0 {
+			if _, err := potAdd.Call(ctx, c, "a", -n); err != nil {
+				return 0, errStove
+			}
+			if _, err := potAdd.Call(c, c, "c", n); err != nil {
+				return 0, err
+			}
+		}
+		if _, err := potAdd.Call(c, c, "b", 1); err != nil || pass == 2 {
+			return 0, errStove
+		}
+		return 7, nil
+	}, func(k *kitchen) {
+		k.add("a", -500)
+		k.fails(errStove.Error())
+		k.add("a", 500)
+		k.succeeds()
+		k.want(7, 500, 1)
+	})
+}
+
 func TestALongRunIsFinished(t *testing.T) {
 	t.Parallel()
 	oneByOne := func(c cook, pass int64) (taken int64, _ error) {
