@@ -61,5 +61,9 @@ func TestReadReusesOnlyACurrentSnapshot(t *testing.T) {
 				t.Errorf("after %s, the list is %s", name, got)
 			}
 		}
+		s.Begin(log)
+		if err := s.beginRead(); err != nil || log.sharedState.snapshot.read == (lastRead{}) {
+			t.Errorf("after %s and a read, the next read copies the state again: %v", name, err)
+		}
 	}
 }
