@@ -60,6 +60,11 @@ func Publish(from, to string, h Headline, parts []Part) error {
 	if err != nil {
 		return err
 	}
+	listed, errListed := pick(all, h.Table)
+	drawn, errDrawn := pick(all, h.Chart)
+	if err := cmp.Or(errListed, errDrawn); err != nil {
+		return err
+	}
 	for name, derived := range map[string]string{lossesBlock: lossTable(all), agreementBlock: agreement(all)} {
 		manual, err = fill(manual, name, derived)
 		if err != nil {
@@ -67,11 +72,6 @@ func Publish(from, to string, h Headline, parts []Part) error {
 		}
 	}
 
-	listed, errListed := pick(all, h.Table)
-	drawn, errDrawn := pick(all, h.Chart)
-	if err := cmp.Or(errListed, errDrawn); err != nil {
-		return err
-	}
 	files := map[string]string{manualPath: manual, chartPath: chart(drawn)}
 	files[readmePath], err = fill(string(readme), headlineBlock, headlineTable(listed))
 	if err != nil {
