@@ -379,6 +379,7 @@ func (in *intents) settleOne(w kind.Write, request requestHash, err error) {
 	in.inDoubt = in.inDoubt || failure.OutcomeOf(err) == failure.Unknown
 	switch {
 	case state == 0: // the log is full
+	case state == writeRefused && err != nil: // its key has a refusal, so even a try without a reply was not applied
 	case !reused && (err == nil || errors.Is(err, failure.Purged) || failure.OutcomeOf(err) == failure.Unknown):
 		in.setState(w, writeRequired, request)
 		in.repeated(w)
@@ -409,9 +410,16 @@ func (in *intents) mayReplace(reused, next []kind.Write, isTransaction bool) (ma
 			refused = refused || (state == writeRefused && w.IdempotencyKey == reused[0].IdempotencyKey)
 		}
 	}
-	switch {
-	case !refused:
+	if !refused {
 		return false, nil
+	}
+	for _, w := range reused {
+		if in.missing[w] { // an earlier run has tried the same transaction, and has got no reply
+			in.setState(w, writeRefused, in.requests[w])
+			in.repeated(w)
+		}
+	}
+	switch {
 	case len(in.missing) == 0 || in.writes[next[0]] != 0:
 		return true, nil
 	case in.replayWouldHelp():

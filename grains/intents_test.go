@@ -513,6 +513,48 @@ func TestAnotherRequestMayReplaceARefusedOne(t *testing.T) {
 	})
 }
 
+// A request that gets no reply has not been applied if its key has the refusal of another.
+func TestARefusedKeyStaysRefusedAfterATryInDoubt(t *testing.T) {
+	t.Parallel()
+	for name, take := range map[string]func(ctx context.Context, c cook, pot string, n int64) error{
+		"a call": func(ctx context.Context, c cook, _ string, n int64) error {
+			return errOnly(potAdd.Call(ctx, c, "a", -n))
+		},
+		"a transaction": func(ctx context.Context, c cook, pot string, n int64) error {
+			txn := handles.NewTxn(c, "home")
+			potAdd.In(txn, pot, -n)
+			return txn.Commit(ctx)
+		},
+	} {
+		asksForLess := func(c cook, pass int64) (int64, error) {
+			ctx, cancel := context.WithTimeout(c, time.Second)
+			defer cancel()
+			if pass == 1 {
+				return 0, fmt.Errorf("%w after %v", errStove, take(ctx, c, "b", 501)) //nolint:errorlint // a wrapped refusal is not meant
+			}
+			return 500, take(ctx, c, "a", 500)
+		}
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			inKitchens(t, asksForLess, func(k *kitchen) {
+				k.Deploy(potKind(), k.cookKind(asksForLess))
+				bubble.Pass(time.Second) // a shard that starts reads keys of all kinds
+				k.Store.OnRead(func(r faultstore.Read) error {
+					if text := string(bytes.Join(r.Keys, nil)); strings.Contains(text, "Pot") || strings.Contains(text, "home") {
+						time.Sleep(2 * time.Second)
+					}
+					return r.Do()
+				})
+				k.fails("deadline exceeded")
+				k.Store.OnRead(nil)
+				bubble.Pass(2 * time.Second)
+				k.succeeds()
+				k.want(500, 0, 0)
+			})
+		})
+	}
+}
+
 func errOnly[A any](_ A, err error) error { return err }
 
 func TestARunMustNotIgnoreThatItCouldNotRepeatAWrite(t *testing.T) {
