@@ -97,15 +97,38 @@ func (c *couriers) perform(t errandTurn, e spec.Errand) (_ none, err error) {
 	if pass := int(counter.(*atomic.Int32).Add(1)); pass <= len(e.Failures) {
 		writesLeft = e.Failures[pass-1]
 	}
-	add := func(pot string, coins int) error {
-		if writesLeft == 0 {
+	write := func(what string, send func(context.Context) error) error {
+		if writesLeft == 0 && e.ID%2 == 0 {
 			return errPlanned
+		}
+		ctx, cancel := context.WithCancel(t)
+		defer cancel()
+		if writesLeft == 0 { // the write is tried, and gets no reply
+			cancel()
 		}
 		writesLeft--
 		time.Sleep(time.Millisecond) // other errands get in between
-		_, err := addCoins.Call(t, t, pot, coins)
-		c.log.Info("write", slog.Int("errand", e.ID), slog.String("pot", pot), slog.Int("coins", coins), slog.Any("err", err))
+		err := send(ctx)
+		c.log.Info("write", slog.Int("errand", e.ID), slog.String("what", what), slog.Any("err", err))
 		return err
+	}
+	add := func(pot string, coins int) error {
+		return write(fmt.Sprintf("%s%+d", pot, coins), func(ctx context.Context) error {
+			_, err := addCoins.Call(ctx, t, pot, coins)
+			return err
+		})
+	}
+	move := func(pot string, coins int) error {
+		if e.Atomic {
+			txn := handles.NewTxn(t, e.Target)
+			addCoins.In(txn, pot, -coins)
+			addCoins.In(txn, e.Target, coins)
+			return write(fmt.Sprintf("%s%+d at once", pot, -coins), txn.Commit)
+		}
+		if err := add(pot, -coins); err != nil {
+			return err
+		}
+		return add(e.Target, coins)
 	}
 	look := func(i int) (int, error) { return countCoins.Call(t, t, e.Sources[i], none{}) }
 	if e.Snapshot {
@@ -128,12 +151,9 @@ func (c *couriers) perform(t errandTurn, e spec.Errand) (_ none, err error) {
 		if coins == 0 {
 			continue
 		}
-		err = add(pot, -coins)
+		err = move(pot, coins)
 		if errors.Is(err, noCoins) {
 			continue
-		}
-		if err == nil {
-			err = add(e.Target, coins)
 		}
 		if err != nil {
 			return none{}, err
@@ -197,6 +217,7 @@ func TestErrandsConserveTheirSums(t *testing.T) {
 
 func randomErrand(r *rand.Rand, id int) *spec.Errand {
 	e := &spec.Errand{ID: id, Target: keys[r.IntN(len(keys))], Most: r.IntN(3) * 40, AllOrNothing: r.IntN(2) == 0, Snapshot: r.IntN(4) == 0}
+	e.Atomic = r.IntN(3) == 0
 	for _, i := range r.Perm(len(keys))[:1+r.IntN(3)] {
 		e.Sources = append(e.Sources, keys[i])
 	}

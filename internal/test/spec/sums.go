@@ -19,6 +19,8 @@ type Errand struct {
 	AllOrNothing bool
 	// Snapshot makes the errand read all sources at once, before its first write.
 	Snapshot bool
+	// Atomic makes the errand take and put the coins of each source in one transaction.
+	Atomic bool
 	// Failures has one number for each pass through the code, until they run out. The pass fails after so many writes.
 	Failures []int
 }
