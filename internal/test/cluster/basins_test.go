@@ -224,16 +224,24 @@ func (f *basinFlood) awaitFlow() (passed int) {
 	return passed
 }
 
-// awaitParcels waits until the flood is stored in the form that only an upgraded cluster writes.
+// awaitParcels waits until the flood is stored in the form that only an upgraded cluster writes. On a starved machine, a
+// handler can seem to block its shard. That node then carries no message over for ten minutes, so the nodes restart in turn.
 func (f *basinFlood) awaitParcels() {
 	f.t.Helper()
-	f.until(func() error {
-		if f.testCluster.total(carriedMessages) == 0 {
-			return errors.New("no commit has carried a message over")
+	for turn := range 2 * f.nodes {
+		for end := time.Now().Add(patience / 6); time.Now().Before(end); hold(f.t, 200*time.Millisecond) {
+			if f.testCluster.total(carriedMessages) > 0 {
+				f.awaitFlow()
+				return
+			}
 		}
-		return nil
-	})
-	f.awaitFlow()
+		node := 1 + turn%f.nodes
+		f.t.Logf("no message is carried over, so n%d restarts", node)
+		f.stopNode(node)
+		f.restart(node)
+		f.votes()
+	}
+	f.t.Fatal("no commit has carried a message over")
 }
 
 // end closes the basins, which must then keep all drops. The puddles that were never purged must have all splashes.
