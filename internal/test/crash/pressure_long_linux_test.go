@@ -52,7 +52,7 @@ func awaitProblem(tb testing.TB, n nodeproc.Node, text string) {
 }
 
 func TestInstantTaskPassesThoseThatHang(t *testing.T) {
-	n := serveTenants(t)
+	n := serveTenants(t, "QUERN_TASK_LIMIT=4096") // the default depends on the machine
 	c := dial(t, n.GRPC)
 	for i := range 200 {
 		if _, err := startHanging.Call(t.Context(), c, fmt.Sprint("tenant", i), 100); err != nil {
