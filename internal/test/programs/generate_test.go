@@ -368,6 +368,9 @@ func (g *generator) step(to string, method spec.Method) spec.Step {
 		later := slices.DeleteFunc(slices.Clone(g.keys), func(key string) bool { return key <= to })
 		calls := g.innerCalls(later)
 		s.Script = g.script(to, nil)
+		if s.Script.Has(spec.PutOff) { // the model does not know that a load may end the delay
+			calls = slices.DeleteFunc(calls, func(a spec.Action) bool { return a.Op == spec.Afresh })
+		}
 		s.Script.Actions = append(calls, s.Script.Actions...)
 		s.Script.Locked = s.Script.ID%3 == 0
 		if calls != nil && g.oneIn(2) && !slices.ContainsFunc(s.Script.Actions, spec.Action.Deletes) {

@@ -34,5 +34,6 @@
 // # Limits
 //
 // The model leaves out the limits on sizes and numbers, locks that several jobs share, the other built-in kinds, watches, local values, cron
-// expressions, and deadlocks among slow handlers. A program must stay clear of them.
+// expressions, deadlocks among slow handlers, and the early retry of a message after a "not now", which only a write through Afresh
+// can show. A program must stay clear of them.
 package spec
